@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use ringway_net::clock;
 use ringway_net::edge::tasks;
+use ringway_route::admission::WorkerAdmission;
 use ringway_route::{AdmissionControl, Delivery, Reason, ServiceTimes};
 use ringway_topology::Partition;
 use tokio::sync::Semaphore;
 
-use crate::{AttemptTarget, Dispatcher, RoutedRequest, Upload};
+use crate::{AttemptTarget, Dispatcher, Node, RoutedRequest, Upload};
 
 /// Number of reads that a worker sends to a near node at a time. More would only queue there, and each needs a
 /// connection, whose opening costs the node as much as several reads.
@@ -36,14 +37,14 @@ pub enum RequestKind {
 #[derive(Debug)]
 pub(crate) struct NodeAdmission {
     /// For each [`RequestKind`], made at its first use.
-    controls: [OnceCell<Box<RefCell<AdmissionControl>>>; 4],
+    controls: [OnceCell<Box<RefCell<WorkerAdmission>>>; RequestKind::COUNT],
     read_window: Semaphore,
 }
 
 /// Counts an attempt as open at its node until it is dropped.
 #[derive(Debug)]
 pub struct AdmittedAttempt<'t> {
-    control: &'t RefCell<AdmissionControl>,
+    control: &'t RefCell<WorkerAdmission>,
     partition: Partition,
     /// The attempt needs a permit of this window before it is sent.
     pub window: Option<&'t Semaphore>,
@@ -65,7 +66,7 @@ pub fn admit<'t>(
         return Ok(None);
     }
     let (kind, node) = (kind(), &target.node.admission);
-    let cell = &**node.controls[kind as usize].get_or_init(|| kind.new_control());
+    let cell = &**node.controls[kind as usize].get_or_init(|| kind.new_control(&target.node));
     let (mut control, partition) = (cell.borrow_mut(), request.partition);
     control.set_wait_max(dispatcher.overload_wait);
     // Only its repeat finds out whether a write was applied.
@@ -83,6 +84,8 @@ pub fn admit<'t>(
 }
 
 impl RequestKind {
+    pub(crate) const COUNT: usize = 4;
+
     /// The kind of a write with a value of this size.
     #[inline]
     #[must_use]
@@ -95,8 +98,10 @@ impl RequestKind {
     }
 
     #[cold]
-    fn new_control(self) -> Box<RefCell<AdmissionControl>> {
-        Box::new(AdmissionControl::with_floor(if self == Self::Quorum { QUORUM_FLOOR } else { 0 }).into())
+    fn new_control(self, node: &Node) -> Box<RefCell<WorkerAdmission>> {
+        let own = AdmissionControl::with_floor(if self == Self::Quorum { QUORUM_FLOOR } else { 0 });
+        let process = node.shared.admission.get_or_init(Default::default)[self as usize].clone();
+        Box::new(WorkerAdmission::new(own, process).into())
     }
 }
 
@@ -132,10 +137,5 @@ impl Drop for AdmittedAttempt<'_> {
 impl NodeAdmission {
     pub(crate) fn new() -> Self {
         Self { controls: Default::default(), read_window: Semaphore::new(READ_WINDOW) }
-    }
-
-    /// [`AdmissionControl::is_backlogged`] for any kind of request.
-    pub(crate) fn is_backlogged(&self, since: Duration) -> bool {
-        self.controls.iter().filter_map(OnceCell::get).any(|control| control.borrow().is_backlogged(since))
     }
 }

@@ -163,7 +163,7 @@ impl BackendStates for WorkerView<'_> {
         if self.pool.has_queue {
             self.pool.nodes.at(node).map_or(0, |node| self.pool.queue_load(&node))
         } else {
-            self.outstanding(node)
+            self.pool.nodes.outstanding_of_all_workers(node)
         }
     }
 

@@ -75,15 +75,20 @@ fn choose(
 ) -> Option<Rc<Node>> {
     // A request whose body is not buffered cannot wait for a refusal.
     if health == HealthView::Ignored
-        && primary.knows_other_nodes.get()
+        && primary.shared.is(|it| it.knows_other_nodes)
         && matches!(request.detour, Detour::NotNeeded)
     {
         request.detour = Detour::ThroughOwner;
     }
     let is_usual = matches!(request.detour, Detour::NotNeeded)
         && primary.pool.outage().is_none()
-        && !primary.bypass.get().is_active(|| dispatcher.now());
+        && !is_bypassed(dispatcher, primary);
     if is_usual { None } else { choose_after_failures(dispatcher, request, primary, health) }
+}
+
+#[inline]
+fn is_bypassed(dispatcher: &Dispatcher, primary: &Node) -> bool {
+    primary.shared.is(|health| health.bypass.is_active(|| dispatcher.now()))
 }
 
 #[cold]
@@ -102,9 +107,7 @@ fn choose_after_failures(
         _ if primary.is_out_of_reach(|| dispatcher.now()) => other(),
         Detour::ThroughOwner => Some(Rc::clone(primary)),
         Detour::AroundSilent(_) => other(),
-        Detour::NotNeeded | Detour::AroundBypassed(_)
-            if primary.bypass.get().is_active(|| dispatcher.now()) =>
-        {
+        Detour::NotNeeded | Detour::AroundBypassed(_) if is_bypassed(dispatcher, primary) => {
             let other = other()?;
             request.detour = Detour::AroundBypassed(Rc::clone(primary));
             Some(other)
@@ -163,7 +166,8 @@ pub(crate) fn is_due(
 
 /// A detour around a node that is only slow would add to its load.
 fn is_backlogged(dispatcher: &Dispatcher, node: &Node) -> bool {
-    node.admission.is_backlogged(dispatcher.now().saturating_sub(SILENCE_MAX))
+    let since = dispatcher.now().saturating_sub(SILENCE_MAX);
+    node.shared.admission.get().is_some_and(|kinds| kinds.iter().any(|kind| kind.is_backlogged(since)))
 }
 
 /// Any owner can serve an `any` read, and a forwarded request must not be forwarded again.
@@ -180,7 +184,7 @@ pub(crate) fn record_answer(
     node: &Node,
     elapsed: Duration,
 ) {
-    node.has_failed_detour.set(false);
+    node.shared.improve(|health| health.has_failed_detour = false);
     match &request.detour {
         Detour::AroundSilent(primary) if elapsed < FAST_DETOUR => begin_bypass(dispatcher, primary),
         _ => {}
@@ -199,9 +203,9 @@ pub(crate) fn record_failure(
     if matches!(request.detour, Detour::ThroughReplica) {
         request.detour = Detour::NotNeeded;
     } else if target.is_detour {
-        target.node.has_failed_detour.set(true);
+        target.node.shared.change(|health| health.has_failed_detour = true);
         if let (Detour::AroundBypassed(primary), true) = (&request.detour, is_silent) {
-            primary.bypass.set(Bypass::default());
+            primary.shared.change(|health| health.bypass = Bypass::default());
         }
         request.detour = Detour::Failed;
     } else if is_silent
@@ -218,8 +222,9 @@ pub(crate) fn record_failure(
 }
 
 fn begin_bypass(dispatcher: &Dispatcher, primary: &Node) {
-    let mut bypass = primary.bypass.get();
-    if bypass.begin(dispatcher.now()) {
+    let now = dispatcher.now();
+    let is_repeated = primary.shared.change(|health| health.bypass.begin(now));
+    if is_repeated {
         primary.metrics.ejection();
         tracing::warn!(
             node = %primary.id,
@@ -227,6 +232,5 @@ fn begin_bypass(dispatcher: &Dispatcher, primary: &Node) {
              lose large packets; compare the MTU along the path"
         );
     }
-    primary.bypass.set(bypass);
     primary.metrics.note_failure(FAILURE_OF_PATH);
 }

@@ -22,6 +22,8 @@ use crate::timer_pool::TimerPool;
 pub struct PublishedDispatch {
     /// The first pool is that of all routes that name none.
     pub pools: Vec<PublishedPool>,
+    /// The origin of [`Dispatcher::now`]. Workers share times, so a reload keeps it.
+    pub origin: Instant,
     /// The bounds of holds.
     pub hold: HoldOptions,
     /// The room for held requests, which the process has once.
@@ -66,7 +68,7 @@ struct WorkerPlaces {
     /// Number of open requests to all pools.
     open_requests: Rc<Cell<usize>>,
     open_requests_max: usize,
-    /// When the worker began.
+    /// [`PublishedDispatch::origin`].
     origin: Instant,
 }
 
@@ -80,7 +82,8 @@ impl Dispatcher {
         open_requests_max: usize,
         random: u64,
     ) -> Self {
-        let worker = WorkerPlaces { open_requests: Rc::default(), open_requests_max, origin: Instant::now() };
+        let worker =
+            WorkerPlaces { open_requests: Rc::default(), open_requests_max, origin: published.origin };
         Self::build(published, metrics, worker, random, None)
     }
 
@@ -106,11 +109,19 @@ impl Dispatcher {
         };
         let nodes_before = |pool: &PublishedPool| {
             let previous = previous?;
-            let at = previous.published_pools.iter().position(|before| pool.has_nodes_of(before))?;
+            let at = previous.published_pools.iter().position(|before| pool.has_backends_of(before))?;
             Some(Rc::clone(&previous.pools[at].nodes))
         };
         let pools = (0..).zip(&published.pools).map(|(index, pool)| {
-            Pool::new(index, pool, nodes_before(pool), &connections, &metrics, &worker.open_requests)
+            Pool::new(
+                index,
+                pool,
+                nodes_before(pool),
+                &connections,
+                &metrics,
+                &worker.open_requests,
+                worker.origin,
+            )
         });
         let connections_per_node_max = published.connections.connections_per_node_max;
         Self {
@@ -131,7 +142,7 @@ impl Dispatcher {
         }
     }
 
-    /// Time since the worker began.
+    /// Time since [`PublishedDispatch::origin`].
     #[inline]
     #[must_use]
     pub fn now(&self) -> Duration {

@@ -86,10 +86,13 @@ impl RoutedRequest<'_> {
         }
     }
 
-    /// Counts a resend. An ordinary backend gets no more copies of a request than `upstream.retries` says.
+    /// Counts a resend. An ordinary backend gets no more copies of a write than `upstream.retries` says. A read keeps
+    /// its retries, because its backend may be ending.
     pub fn begin_resend(&mut self, outcome: AttemptOutcome) {
         self.resends += 1;
-        self.retries += u32::from(self.pool.is_plain && matches!(outcome, AttemptOutcome::Lost(_)));
+        if self.pool.is_plain && !self.is_safe() && matches!(outcome, AttemptOutcome::Lost(_)) {
+            self.retries += 1;
+        }
         self.progress.has_waited = true;
     }
 

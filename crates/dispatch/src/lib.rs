@@ -25,7 +25,9 @@
 //!
 //! - This crate knows no protocol. `cargo xtask tidy` refuses a dependency on the crates that do.
 //! - A [`Dispatcher`] belongs to one worker. A request takes no lock and writes no memory that another worker writes,
-//!   unless it is held, its node names a newer claim, its route has `busy`, or its pool has rooms or `queue`.
+//!   unless it is held, dials, or changes a verdict; its node is slow or names a newer claim; its route has `busy`; or its
+//!   pool has rooms, `queue` or requests without a key.
+//! - A verdict on a backend belongs to the process (`health.rs`).
 //! - An attempt chooses its owner from one snapshot of the map. A retry uses the newest one.
 //! - A request that a node may have processed is sent again only if a second copy does no harm and the whole request is
 //!   still in memory.
@@ -46,6 +48,7 @@ pub mod dispatcher;
 pub mod failover;
 pub mod feed;
 mod former_names;
+mod health;
 pub mod hints;
 pub mod hold;
 pub mod log_gate;
@@ -72,6 +75,7 @@ pub use busy::{BusyOptions, KNOWN_KEYS_MIN, OpenAtServer};
 pub use choose::{AttemptTarget, choose};
 pub use dispatcher::{Dispatcher, PublishedDispatch};
 pub use feed::MapFeed;
+pub use health::{Probe, SharedBackends};
 pub use hints::{ClaimQueue, NodeClaim};
 pub use log_gate::FailedRequest;
 pub use nodes::{Node, Nodes};
@@ -80,6 +84,8 @@ pub use protocol::{CommitFailure, KeyLocation, PoolProtocol, PoolTraits};
 pub use queue::Place;
 pub use ramp::SharedRamp;
 pub use recent::RecentMap;
-pub use record::{AttemptFailure, NodeRefusal, record_answer, record_failure, record_open_answer};
+pub use record::{
+    AttemptFailure, NodeRefusal, ResponseKind, record_answer, record_failure, record_open_answer,
+};
 pub use request::{NamedAffinity, PreferredServer, RequestLimits, RequestProgress, RoutedRequest};
 pub use time_limits::within_limits;

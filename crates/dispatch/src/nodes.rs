@@ -1,6 +1,6 @@
 //! The nodes of the current map, as one worker knows them.
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::net::SocketAddr;
@@ -8,19 +8,21 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringway_net::upstream::{NodePool, OutstandingGuard, UpstreamPools};
-use ringway_route::{Bypass, HealthView, NodeLoads, OutlierDetector, OutlierOptions};
+use ringway_net::clock;
+use ringway_net::upstream::{NodePool, UpstreamPools};
+use ringway_route::health::{BackendHealth, Failure, Silence};
+use ringway_route::{HealthView, NodeLoads, OutlierOptions};
 use ringway_topology::{Health, Map, NodeEntry, NodeId, NodeIndex};
+use tokio::time::Instant;
 
 use crate::admission::NodeAdmission;
+use crate::health::{BackendList, Probe, SharedBackend, SharedBackends};
 use crate::metrics::worker::EJECTED_FAILING;
 use crate::metrics::{NodeMetrics, Observation, StatusClass, WorkerMetrics};
 use crate::owner_history::OwnerHistory;
 use crate::pool::{PoolSource, PublishedPool, Transport};
 use crate::queue::BackendQueue;
 
-/// How long after its last answer a node that looks dead gets all requests for its partitions.
-const ANSWERING_TIME: Duration = Duration::from_secs(1);
 /// How long this router must have failed to reach a primary before other nodes forward requests to it. A primary that is
 /// down is replaced sooner.
 const DETOUR_AFTER: Duration = Duration::from_secs(3);
@@ -33,6 +35,9 @@ pub struct Nodes {
     pool: Option<String>,
     transport: Transport,
     source: PoolSource,
+    backends: Arc<SharedBackends>,
+    /// The origin of the times in the records of `backends`.
+    origin: Instant,
     outlier: OutlierOptions,
     /// The nodes are ordinary servers, which are spared while they only fail.
     are_plain: bool,
@@ -48,6 +53,8 @@ struct NodeTable {
     health: HealthView,
     /// Grows with every map, so that a caller can tell whether an earlier choice of a node was made with this map.
     map_version: u64,
+    /// What all workers know of each node, also of one that this worker has not used.
+    shared: BackendList,
     /// Filled on the first use of each node, and kept when the map changes.
     by_index: Vec<Option<Rc<Node>>>,
     by_id: BTreeMap<NodeId, Rc<Node>>,
@@ -60,30 +67,14 @@ pub struct Node {
     pub id: NodeId,
     /// Where the node takes requests.
     pub addr: SocketAddr,
-    /// The host name by which the node is listed.
-    host: Option<String>,
     pub(crate) metrics: NodeMetrics,
     /// The connections to the node.
     pub pool: Rc<NodePool>,
     pub(crate) admission: NodeAdmission,
     /// Empty unless the pool has a queue.
     pub(crate) queue: OnceCell<Arc<BackendQueue>>,
-    outlier: Cell<OutlierDetector>,
-    pub(crate) bypass: Cell<Bypass>,
-    /// The last request that the node should have forwarded has failed.
-    pub(crate) has_failed_detour: Cell<bool>,
-    /// The node has named a primary that this router did not know.
-    pub(crate) knows_other_nodes: Cell<bool>,
-    /// Number of broken responses at the last report.
-    broken_responses: Cell<u64>,
-    /// When the node last answered a request although it looked dead.
-    answered_though_dead: Cell<Option<Duration>>,
-    /// `None` unless the last attempt has reached the node, and has brought no response.
-    pub(crate) silence: Cell<Option<Silence>>,
+    pub(crate) shared: Arc<SharedBackend>,
 }
-
-/// The [page](crate::RoutedRequest::page) for which a node is silent. `None`: several pages.
-pub(crate) type Silence = Option<u32>;
 
 impl Nodes {
     pub(crate) fn new(
@@ -92,17 +83,21 @@ impl Nodes {
         connections: Rc<UpstreamPools>,
         metrics: WorkerMetrics,
         owner_history: Arc<OwnerHistory>,
+        origin: Instant,
     ) -> Self {
         owner_history.record_map(&map);
         pool.options.source.ramp().refresh();
         let outlier = pool.options.outlier;
         let by_index = vec![None; map.nodes().len()];
         let health = HealthView::judge(&map, outlier.dead_percent_max);
-        let table = NodeTable { map, health, map_version: 0, by_index, by_id: BTreeMap::new() };
+        let shared = pool.backends.of_map(&map, &pool.options.source.feed().snapshot, pool.is_plain);
+        let table = NodeTable { map, health, map_version: 0, shared, by_index, by_id: BTreeMap::new() };
         Self {
             pool: pool.name.clone(),
             transport: Transport { tls: pool.options.tls.clone(), multiplexing: pool.options.multiplexing },
             source: pool.options.source.clone(),
+            backends: Arc::clone(&pool.backends),
+            origin,
             outlier,
             are_plain: pool.is_plain,
             metrics,
@@ -131,26 +126,21 @@ impl Nodes {
         if self.are_plain {
             self.source.ramp().refresh();
         }
-        let before = std::mem::replace(&mut table.map, Arc::clone(map));
+        table.map = Arc::clone(map);
+        table.shared = self.backends.of_map(map, &self.source.feed().snapshot, self.are_plain);
         table.health = HealthView::judge(map, self.outlier.dead_percent_max);
         table.map_version += 1;
         table.by_index.clear();
         table.by_index.resize(map.nodes().len(), None);
+        // A node at the same address keeps its connections and its open requests.
         table.by_id.retain(|id, node| {
-            let is_same = map.node_by_id(id).is_some_and(|(_, entry)| entry.data == node.addr);
-            is_same && map.host_name(id) == node.host.as_deref()
-        });
-        // Their open requests and failures count under the new map, too.
-        for (id, node) in &table.by_id {
-            if let Some((index, entry)) = map.node_by_id(id) {
+            let Some((index, _)) = map.node_by_id(id) else { return false };
+            let is_same = Arc::ptr_eq(&node.shared, &table.shared[usize::from(index.0)]);
+            if is_same {
                 table.by_index[usize::from(index.0)] = Some(Rc::clone(node));
-                // Each worker has its own pause, so they would return to a restarted server one after the other.
-                let was_dead = before.node_by_id(id).is_some_and(|(_, it)| it.health.is_down());
-                if self.are_plain && was_dead && entry.health == Health::Alive {
-                    node.outlier.take();
-                }
             }
-        }
+            is_same
+        });
     }
 
     /// The node at an index of the current map. `None` also for a new server while a reload changes the transport.
@@ -170,12 +160,9 @@ impl Nodes {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(place) => {
                 let transport = self.source.transport_to(entry, &self.transport)?;
-                place.insert(self.create_node(
-                    &entry.id,
-                    entry.data,
-                    table.map.host_name(&entry.id),
-                    transport,
-                ))
+                let host = table.map.host_name(&entry.id);
+                let shared = Arc::clone(&table.shared[usize::from(index.0)]);
+                place.insert(self.create_node(&entry.id, entry.data, host, transport, shared))
             }
         };
         *slot = Some(Rc::clone(node));
@@ -184,12 +171,7 @@ impl Nodes {
 
     /// Another process of a node, such as a replica that the map does not name. Its requests count as the node's.
     pub fn at_other_address(&self, node: &Node, addr: SocketAddr, host: Option<&str>) -> Rc<Node> {
-        self.create_node(
-            &node.id,
-            addr,
-            host,
-            Transport { tls: self.transport.tls.clone(), ..self.transport },
-        )
+        self.create_node(&node.id, addr, host, self.transport.clone(), Arc::default())
     }
 
     #[cold]
@@ -199,6 +181,7 @@ impl Nodes {
         addr: SocketAddr,
         host: Option<&str>,
         transport: Transport,
+        shared: Arc<SharedBackend>,
     ) -> Rc<Node> {
         let tls = transport.tls.map(|tls| tls.to_node(id.as_str(), host, addr.ip()));
         let name = self.pool.as_ref().map_or_else(|| id.to_string(), |pool| format!("{pool}/{id}"));
@@ -206,59 +189,52 @@ impl Nodes {
         Rc::new(Node {
             id: id.clone(),
             addr,
-            host: host.map(str::to_owned),
             pool: self.connections.add(
                 &name,
                 addr,
                 tls,
                 transport.multiplexing,
                 Arc::clone(metrics.connections()),
+                Arc::clone(&shared.connections),
             ),
             metrics,
             admission: NodeAdmission::new(),
             queue: OnceCell::new(),
-            outlier: Cell::default(),
-            bypass: Cell::default(),
-            has_failed_detour: Cell::default(),
-            knows_other_nodes: Cell::default(),
-            broken_responses: Cell::default(),
-            answered_though_dead: Cell::default(),
-            silence: Cell::default(),
+            shared,
         })
     }
 
-    /// Records how an attempt ended, for outlier detection. If an earlier response broke off since the last report, the
-    /// attempt counts as a failure: a node whose responses all begin well and break off gives no client an answer.
-    pub fn report(&self, node: &Node, now: impl FnOnce() -> Duration, succeeded: bool) {
-        let broken_responses = node.metrics.connections().broken_responses.value();
-        let succeeded = succeeded && node.broken_responses.replace(broken_responses) == broken_responses;
-        let mut outlier = node.outlier.get();
-        node.silence.set(None);
-        if succeeded {
-            outlier.succeeded();
-            return node.outlier.set(outlier);
+    /// Records a failure of a backend.
+    #[cold]
+    pub fn blame(&self, node: &Node, failure: Failure) {
+        let now = clock::now().saturating_duration_since(self.origin);
+        let is_ejected = node.shared.change(|health| health.record_failure(failure, now, &self.outlier));
+        if !is_ejected {
+            return;
         }
-        let now = now();
-        if outlier.failed(now, &self.outlier) {
-            self.metrics.ejection(EJECTED_FAILING);
-            node.metrics.ejection();
-            if self.are_plain {
-                tracing::warn!(node = %node.pool.name(), "backend keeps failing: its keys' next owners get its requests meanwhile");
-            } else {
-                tracing::warn!(node = %node.id, "node left out of `any` reads: it keeps failing");
-            }
+        self.metrics.ejection(EJECTED_FAILING);
+        node.metrics.ejection();
+        if self.are_plain {
+            tracing::warn!(node = %node.pool.name(), "backend keeps failing: its keys' next owners get its requests meanwhile");
+        } else {
+            tracing::warn!(node = %node.id, "node left out of `any` reads: it keeps failing");
         }
-        node.outlier.set(outlier);
     }
 
     /// Whether a server has stopped responding to the requests for this page only, or with `None` for all pages.
     pub(crate) fn is_silent(&self, node: NodeIndex, page: Silence) -> bool {
-        self.read_node(node, false, |node| node.silence.get() == Some(page))
+        self.is(node, |health| health.silence() == Some(page))
     }
 
     /// Whether a backend is ejected, or takes no connections.
     pub(crate) fn is_failing(&self, node: NodeIndex, now: Duration) -> bool {
-        self.read_node(node, false, |node| !node.outlier.get().admits(now) || node.pool.outage().is_some())
+        !self.admits(node, now) || self.read_node(node, false, |node| node.pool.outage().is_some())
+    }
+
+    /// Number of open requests of all workers at a backend. From the first call on, each request there writes this count.
+    pub(crate) fn outstanding_of_all_workers(&self, node: NodeIndex) -> u32 {
+        let table = self.table.borrow();
+        table.shared.get(usize::from(node.0)).map_or(0, |backend| backend.connections.outstanding())
     }
 
     /// Another node that may forward requests to `primary`. `random` chooses among the nodes that look healthy, because not
@@ -275,7 +251,9 @@ impl Nodes {
         let alive = indexes.filter(|at| is_alive(&nodes[*at]) && nodes[*at].id != primary.id);
         let reachable =
             alive.filter_map(|at| self.at(NodeIndex(at as u16))).filter(|node| node.pool.outage().is_none());
-        reachable.take(DETOUR_CHOICES_MAX).min_by_key(|node| node.has_failed_detour.get())
+        reachable
+            .take(DETOUR_CHOICES_MAX)
+            .min_by_key(|node| node.shared.is(|health| health.has_failed_detour))
     }
 
     /// Whether a connection to one of the nodes is open.
@@ -290,32 +268,38 @@ impl Node {
     #[inline(always)]
     #[must_use]
     pub fn is_spared(&self, now: Duration) -> bool {
-        self.outlier.get().is_spared(now)
+        self.shared.is(|health| health.outlier().is_spared(now))
     }
 
-    /// [`OutlierDetector::is_ejected`].
+    /// [`OutlierDetector::is_ejected`](ringway_route::OutlierDetector::is_ejected).
     pub fn is_ejected(&self, now: Duration) -> bool {
-        self.outlier.get().is_ejected(now)
+        self.shared.is(|health| health.outlier().is_ejected(now))
     }
 
     /// Whether this router has not reached the node for so long that other nodes should forward its requests. Reads the
     /// clock only if the last connection failed.
     #[inline]
     pub(crate) fn is_out_of_reach(&self, now: impl FnOnce() -> Duration) -> bool {
-        self.pool.outage().is_some() && self.outlier.get().has_failed_for(DETOUR_AFTER, now())
+        self.pool.outage().is_some()
+            && self.shared.is(|health| health.outlier().has_failed_for(DETOUR_AFTER, now()))
     }
 
-    /// Whether the node may get a request although it looks dead: it still answers, or this request is the only one.
+    /// Whether the node may get a request although it looks dead: it still responds, or this worker has no other request
+    /// there.
     #[cold]
     pub(crate) fn may_be_tried_though_dead(&self, now: Duration) -> bool {
-        let is_answering = self.answered_though_dead.get().is_some_and(|at| now < at + ANSWERING_TIME);
-        is_answering || self.pool.outstanding() == 0
+        self.shared.is(|health| health.is_responding(now)) || self.pool.outstanding() == 0
     }
 
-    /// Records the result of a request that the node got although it looked dead.
-    #[cold]
-    pub(crate) fn tried_though_dead(&self, now: Duration, has_answered: bool) {
-        self.answered_though_dead.set(has_answered.then_some(now));
+    /// [`BackendHealth::record_success`].
+    #[inline]
+    pub fn record_success(&self) {
+        self.shared.improve(BackendHealth::record_success);
+    }
+
+    /// [`BackendHealth::record_whole_body`].
+    pub fn record_whole_body(&self) {
+        self.shared.improve(BackendHealth::record_whole_body);
     }
 
     /// Counts a response to a request that only this node can serve, so that it needs no choice and no outliers.
@@ -350,15 +334,11 @@ impl Node {
         self.metrics.abandoned();
     }
 
-    /// Counts a request to the node as outstanding. Reads the clock only for a node that is ejected or being probed.
+    /// Makes a request the probe, if the node needs one. Keep the result until the attempt's end is recorded. It is
+    /// boxed, because the future of each request has room for it.
     #[inline]
-    pub fn begin_attempt(&self, now: impl FnOnce() -> Duration) -> OutstandingGuard {
-        let mut outlier = self.outlier.get();
-        if !outlier.is_counting() {
-            outlier.chosen(now());
-            self.outlier.set(outlier);
-        }
-        self.pool.begin_request()
+    pub fn begin_probe(&self, now: impl FnOnce() -> Duration) -> Option<Box<Probe<'_>>> {
+        if self.shared.has_record() { self.shared.begin_probe(now()) } else { None }
     }
 }
 
@@ -368,16 +348,23 @@ impl NodeLoads for Nodes {
     }
 
     fn admits(&self, node: NodeIndex, now: Duration) -> bool {
-        self.read_node(node, true, |node| node.outlier.get().admits(now))
+        !self.is(node, |health| !health.outlier().admits(now))
     }
 
     #[inline(always)]
     fn is_spared(&self, node: NodeIndex, now: Duration) -> bool {
-        self.are_plain && self.read_node(node, false, |node| node.is_spared(now))
+        self.are_plain && self.is(node, |health| health.outlier().is_spared(now))
     }
 }
 
 impl Nodes {
+    /// [`SharedBackend::is`] for the node at an index of the current map.
+    #[inline(always)]
+    fn is(&self, index: NodeIndex, condition: impl FnOnce(&BackendHealth) -> bool) -> bool {
+        let table = self.table.borrow();
+        table.shared.get(usize::from(index.0)).is_some_and(|backend| backend.is(condition))
+    }
+
     /// Reads a value of a node, or returns `otherwise` if this worker has not used the node yet.
     fn read_node<T>(&self, index: NodeIndex, otherwise: T, read: impl Fn(&Node) -> T) -> T {
         let table = self.table.borrow();

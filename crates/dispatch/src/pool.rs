@@ -4,6 +4,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -19,6 +20,7 @@ use tokio::time::Instant;
 
 use crate::busy::SharedLoads;
 use crate::feed::MapFeed;
+use crate::health::SharedBackends;
 use crate::hints::ClaimQueue;
 use crate::metrics::sampler::KeySampler;
 use crate::metrics::{KeyRate, WorkerMetrics};
@@ -159,6 +161,12 @@ impl PoolSource {
 
     pub(crate) fn queues(&self) -> MutexGuard<'_, PoolQueues> {
         self.0.queues.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the backend at this address has a queue, and no free place.
+    #[must_use]
+    pub fn is_full(&self, address: SocketAddr) -> bool {
+        self.queues().is_full(address)
     }
 
     /// Applies [`PoolOptions::queue`], also to the requests that are open or waiting.
@@ -344,15 +352,37 @@ pub struct PublishedPool {
     pub is_only: bool,
     /// The settings of the pool.
     pub options: PoolOptions,
+    pub(crate) backends: Arc<SharedBackends>,
+    /// [`BudgetOptions::per_second`]. Each worker has its own percentage.
+    retry_floor: Arc<Mutex<RetryBudget>>,
 }
 
 impl PublishedPool {
+    /// A pool of whose backends nothing is known yet.
+    #[must_use]
+    pub fn new(name: Option<String>, is_plain: bool, is_only: bool, options: PoolOptions) -> Self {
+        let floor = RetryBudget::new(BudgetOptions { percent: 0, ..options.budget });
+        let retry_floor = Arc::new(Mutex::new(floor));
+        Self { name, is_plain, is_only, options, backends: Arc::default(), retry_floor }
+    }
+
+    /// Keeps the verdicts of the pool before a reload, if that pool has judged and reached the same backends alike.
+    pub fn keep_verdicts(&mut self, before: &[Self]) {
+        let own = &self.options;
+        let is_alike = |other: &&Self| {
+            let others = &other.options;
+            (&self.name, self.is_plain, own.outlier) == (&other.name, other.is_plain, others.outlier)
+                && (&own.tls, own.multiplexing) == (&others.tls, others.multiplexing)
+                && own.source.is_same(&others.source)
+        };
+        if let Some(other) = before.iter().find(is_alike) {
+            self.backends = Arc::clone(&other.backends);
+        }
+    }
+
     /// Whether a worker can go on with its nodes after a reload.
-    pub(crate) fn has_nodes_of(&self, other: &Self) -> bool {
-        let (own, others) = (&self.options, &other.options);
-        (&self.name, self.is_plain, own.outlier) == (&other.name, other.is_plain, others.outlier)
-            && (&own.tls, own.multiplexing) == (&others.tls, others.multiplexing)
-            && own.source.is_same(&others.source)
+    pub(crate) fn has_backends_of(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.backends, &other.backends)
     }
 }
 
@@ -388,7 +418,9 @@ pub struct Pool {
     pub map_changes: watch::Receiver<u64>,
     reader: RefCell<SnapshotReader>,
     ready: Cell<bool>,
+    /// [`BudgetOptions::percent`] of this worker's requests.
     budget: RefCell<RetryBudget>,
+    retry_floor: Arc<Mutex<RetryBudget>>,
     /// Whether a request came since the last sweep.
     has_new_requests: Cell<bool>,
     /// Keys of the pool's requests. `None`: the worker's metrics have them.
@@ -411,14 +443,15 @@ impl Pool {
         connections: &Rc<UpstreamPools>,
         metrics: &WorkerMetrics,
         all_open_requests: &Rc<Cell<usize>>,
+        origin: Instant,
     ) -> Self {
-        let PublishedPool { name, is_plain, is_only, options } = published;
+        let PublishedPool { name, is_plain, is_only, options, retry_floor, .. } = published;
         let feed = options.source.feed();
         let mut reader = feed.snapshot.reader();
         let nodes = nodes.unwrap_or_else(|| {
             let history = Arc::clone(&options.source.0.owner_history);
             let map = Arc::clone(reader.load());
-            Rc::new(Nodes::new(map, published, Rc::clone(connections), metrics.clone(), history))
+            Rc::new(Nodes::new(map, published, Rc::clone(connections), metrics.clone(), history, origin))
         });
         Self {
             name: name.clone(),
@@ -439,7 +472,8 @@ impl Pool {
             map_changes: feed.changed.clone(),
             reader: RefCell::new(reader),
             ready: Cell::new(false),
-            budget: RefCell::new(RetryBudget::new(options.budget)),
+            budget: RefCell::new(RetryBudget::new(BudgetOptions { per_second: 0, ..options.budget })),
+            retry_floor: Arc::clone(retry_floor),
             has_new_requests: Cell::new(false),
             sampler: name.is_some().then(|| options.source.new_sampler()),
             index,
@@ -594,6 +628,7 @@ impl Pool {
     #[cold]
     pub(crate) fn withdraw_retry(&self, now: Duration) -> bool {
         self.budget.borrow_mut().withdraw(now)
+            || self.retry_floor.lock().unwrap_or_else(PoisonError::into_inner).withdraw(now)
     }
 
     /// Follows the newest map, and tells the pool's source about requests and open connections.

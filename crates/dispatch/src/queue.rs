@@ -218,6 +218,11 @@ impl PoolQueues {
         }
     }
 
+    pub(crate) fn is_full(&self, address: SocketAddr) -> bool {
+        let queue = self.by_address.get(&address).and_then(Weak::upgrade);
+        queue.is_some_and(|queue| queue.change(|rule| rule.prospect()) != Prospect::Free)
+    }
+
     fn of(&mut self, address: SocketAddr) -> Arc<BackendQueue> {
         self.by_address.get(&address).and_then(Weak::upgrade).unwrap_or_else(|| {
             let rule = Mutex::new(FairQueue::new(self.options.unwrap_or(NO_LIMIT)));

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ringway_net::clock;
+use ringway_route::health::{BackendHealth, Failure};
 use ringway_route::{AttemptOutcome, HealthView, PickReason, Reason};
 
 use crate::choose::AttemptTarget;
@@ -49,26 +50,46 @@ pub enum NodeRefusal {
     Forgotten,
 }
 
-/// Records that a node sent a response for the client. `is_node_failure`: the response is an error of the node itself, and
-/// not of the request. `is_expected_error`: the request's route expects this error.
+/// What the head of a response says about its node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ResponseKind {
+    /// The node works, also if the request was wrong.
+    Good,
+    /// The same, but the body is still to come and may break off.
+    GoodSoFar,
+    /// An error that the request's route expects.
+    ExpectedError,
+    /// An error of the node, or of the request's key.
+    Error,
+}
+
+/// Records that a node sent a response for the client.
 #[inline]
 pub fn record_answer(
     dispatcher: &Dispatcher,
     request: &RoutedRequest<'_>,
     target: &AttemptTarget,
     status: StatusClass,
-    is_node_failure: bool,
-    is_expected_error: bool,
+    kind: ResponseKind,
 ) {
     let elapsed = record_end(dispatcher, request, target, true, true);
-    target.node.metrics.answer(status, elapsed);
+    let node = &target.node;
+    node.metrics.answer(status, elapsed);
     if target.is_detour && status != StatusClass::ServerError {
-        detour::record_answer(dispatcher, request, &target.node, elapsed);
+        detour::record_answer(dispatcher, request, node, elapsed);
     }
-    if is_expected_error {
-        target.node.metrics.expected_error();
+    match kind {
+        ResponseKind::Good => node.record_success(),
+        ResponseKind::GoodSoFar => node.shared.improve(BackendHealth::record_good_head),
+        ResponseKind::ExpectedError => {
+            node.metrics.expected_error();
+            node.record_success();
+        }
+        ResponseKind::Error => {
+            let failure = Failure::ErrorStatus { key: request.progress.key_hash() };
+            request.pool.nodes.blame(node, failure);
+        }
     }
-    request.pool.nodes.report(&target.node, || dispatcher.now(), is_expected_error || !is_node_failure);
 }
 
 /// Records that a node has begun a response whose status comes at its end. The caller counts it then.
@@ -114,12 +135,12 @@ pub fn record_failure(
                 request.pool.ramp.record_refusal(&node.id);
             }
             count_failure(request, node, reason);
-            request.pool.nodes.report(node, || dispatcher.now(), false);
+            request.pool.nodes.blame(node, Failure::Connection);
             AttemptOutcome::NotSent(reason)
         }
         AttemptFailure::Lost(reason) | AttemptFailure::Blameless(reason) => {
             match failure {
-                AttemptFailure::Lost(_) => blame_for_loss(dispatcher, request, node, reason),
+                AttemptFailure::Lost(_) => blame_for_loss(request, node, reason),
                 _ => count_failure(request, node, reason),
             }
             request.misdirected_count += u32::from(reason == Reason::Superseded);
@@ -147,7 +168,7 @@ pub(crate) fn record_end_of_resends(
     match (outcome, request.is_connection_fault) {
         (AttemptOutcome::Answered, _) => return,
         (AttemptOutcome::NotSent(reason), true) => count_failure(request, &target.node, reason),
-        (AttemptOutcome::Lost(reason), true) => blame_for_loss(dispatcher, request, &target.node, reason),
+        (AttemptOutcome::Lost(reason), true) => blame_for_loss(request, &target.node, reason),
         _ => {}
     }
     detour::record_failure(dispatcher, request, target, outcome, can_repeat);
@@ -158,11 +179,9 @@ fn count_failure(request: &RoutedRequest<'_>, node: &Node, reason: Reason) {
     node.metrics.note_failure(node.pool.detail(reason).unwrap_or(reason.label()));
 }
 
-fn blame_for_loss(dispatcher: &Dispatcher, request: &RoutedRequest<'_>, node: &Node, reason: Reason) {
+fn blame_for_loss(request: &RoutedRequest<'_>, node: &Node, reason: Reason) {
     count_failure(request, node, reason);
-    let is_only_page = node.silence.get().is_none_or(|page| page == request.page);
-    request.pool.nodes.report(node, || dispatcher.now(), false);
-    node.silence.set(Some(request.page.filter(|_| is_only_page)));
+    request.pool.nodes.blame(node, Failure::Silence(request.page));
 }
 
 /// Records what the ends of all attempts have in common. Returns the duration of the attempt.
@@ -181,7 +200,8 @@ fn record_end(
         dispatcher.metrics.retry(cause.label());
     }
     if progress.pick_reason == Some(PickReason::LooksDead) {
-        target.node.tried_though_dead(dispatcher.now(), has_answered);
+        let now = dispatcher.now();
+        target.node.shared.change(|health| health.record_try_though_dead(now, has_answered));
     }
     clock::now().saturating_duration_since(progress.attempt_started)
 }
@@ -205,7 +225,7 @@ fn handle_misdirected(
     });
     if needs_owner {
         request.detour = Detour::ThroughOwner;
-        target.node.knows_other_nodes.set(true);
+        target.node.shared.change(|health| health.knows_other_nodes = true);
     }
     // A claim is followed only if its epoch is above that of the attempt and that of the map.
     let newer =

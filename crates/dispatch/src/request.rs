@@ -102,6 +102,12 @@ impl RequestProgress {
         self.delivery == Delivery::MaybeApplied && self.is_claimed
     }
 
+    /// The hash of the key, unless the request has none.
+    #[must_use]
+    pub fn key_hash(&self) -> Option<u64> {
+        (!self.is_keyless).then_some(self.hash)
+    }
+
     /// The epoch that was last sent to a node.
     #[must_use]
     pub fn sent_epoch(&self) -> Option<Epoch> {

@@ -41,7 +41,8 @@ pub fn within_limits<T>(
 ) -> impl Future<Output = Result<T, Reason>> {
     async move {
         let mut attempt_end = request.progress.attempt_started + request.attempt_limit;
-        let is_watched = target.claimed || (request.is_safe() && target.others_left);
+        let may_fail_over = request.pool.retries_max > 0 || request.other_pool.is_some();
+        let is_watched = target.claimed || (request.is_safe() && target.others_left && may_fail_over);
         let delay = if is_watched { watch_delay(request, target) } else { request.attempt_limit };
         // Most attempts end before this time, and never watch the map.
         let mut until = request.deadline().min(attempt_end).min(request.progress.attempt_started + delay);

@@ -81,6 +81,7 @@
 pub mod access_log;
 mod affinity;
 mod arrival;
+mod attempt_report;
 /// The body type of requests and responses.
 pub mod body {
     pub use ringway_http::body::{Body, BoxError, ClientHandle};
@@ -152,7 +153,7 @@ pub use options::{
 pub use pattern::{Pattern, PatternError};
 pub use policy::RoutePolicy;
 pub use protocol::HttpPool;
-pub use proxy::{Proxy, ProxyReloader, ReloadError, StartError};
+pub use proxy::{LoadAtBackend, Proxy, ProxyReloader, ReloadError, StartError};
 pub use reads::ReadConsistency;
 pub use rewrite::{PassedGuard, PathRewrite};
 pub use ringway_dispatch::BusyOptions;

@@ -149,6 +149,18 @@ impl RouteLimits {
     }
 }
 
+/// The longest time that a route gives an attempt in the pool with this name. A route without a limit does not count.
+pub(crate) fn longest_attempt(options: &RoutingOptions, name: Option<&str>, pool: &PoolOptions) -> Duration {
+    let may_use_pool = |policy: &&RoutePolicy| {
+        policy.pool_by_key.is_some()
+            || policy.pool.as_deref() == name
+            || policy.backup_pool.as_deref().is_some_and(|backup| Some(backup) == name)
+    };
+    let policies = options.policies.values().filter(may_use_pool);
+    let of_routes = policies.filter_map(|policy| policy.head_timeout.or(policy.total_timeout));
+    of_routes.fold(pool.head_timeout, Duration::max)
+}
+
 /// [`RouteLimits::key_rule`].
 fn key_rule(route: &crate::RouteOptions, policy: &RoutePolicy) -> Option<u64> {
     let has_key =

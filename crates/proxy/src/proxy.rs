@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringway_dispatch::metrics::BackendActivity;
 use ringway_http::edge::{
     DrainOutcome, Edge, EdgeError, EdgeWorker, Listener, TlsOptions, WorkerFailure, WorkerId,
 };
@@ -78,10 +79,20 @@ impl ProxyReloader {
     /// [`ringway_dispatch::metrics::Metrics::lost_attempts`] for a backend of this pool, or outside pools.
     #[must_use]
     pub fn lost_attempts(&self, pool: Option<&str>, backend: &str) -> Option<u64> {
-        match pool {
-            Some(pool) => self.metrics.lost_attempts(&format!("{pool}/{backend}")),
-            None => self.metrics.lost_attempts(backend),
-        }
+        self.metrics.lost_attempts(&metric_name(pool, backend))
+    }
+
+    /// How busy a backend of this pool is, or one outside pools. `None` if there is no such pool.
+    #[must_use]
+    pub fn backend_load(
+        &self,
+        pool: Option<&str>,
+        backend: &str,
+        address: SocketAddr,
+    ) -> Option<LoadAtBackend> {
+        let (is_full, request_timeout) = self.routers.queue_and_timeout(pool, address)?;
+        let activity = self.metrics.activity(&metric_name(pool, backend)).unwrap_or_default();
+        Some(LoadAtBackend { activity, is_full, request_timeout })
     }
 
     /// The routing options in use.
@@ -89,6 +100,21 @@ impl ProxyReloader {
     pub fn routing(&self) -> Arc<RoutingOptions> {
         self.routers.options()
     }
+}
+
+/// The result of [`ProxyReloader::backend_load`].
+#[derive(Debug, Clone, Copy)]
+pub struct LoadAtBackend {
+    /// The requests and responses of all workers.
+    pub activity: BackendActivity,
+    /// Whether the backend has a queue, and no free place.
+    pub is_full: bool,
+    /// The longest time that a request may wait for its response.
+    pub request_timeout: Duration,
+}
+
+fn metric_name(pool: Option<&str>, backend: &str) -> String {
+    pool.map_or_else(|| backend.to_owned(), |pool| format!("{pool}/{backend}"))
 }
 
 /// A running proxy: one listener, one router per worker.

@@ -8,14 +8,13 @@ use std::time::Duration;
 use http::{HeaderValue, Response, StatusCode, header};
 use ringway_dispatch::{FailedRequest, Node, Pool, PreferredServer, RequestProgress};
 use ringway_http::body::{Body, UnparsedHead};
-use ringway_http::upstream::{
-    IncompleteCounter, StreamError, TunnelTerms, UpstreamBody, UpstreamResponseError,
-};
+use ringway_http::upstream::{StreamError, TunnelTerms, UpstreamBody, UpstreamResponseError};
 use ringway_http::{clock, fields};
 use ringway_route::Reason;
 use ringway_route::reason::advice::{REMOVED_ROW, WRONG_PLACE};
 use ringway_topology::{Ownership, Partition};
 
+use crate::attempt_report::{AttemptReport, BodyWatch};
 use crate::error::{Problem, put_request_id};
 use crate::exchange::{Exchange, RequestFacts, TunnelRequest};
 use crate::follow_body::keep_until_end;
@@ -23,7 +22,7 @@ use crate::front_door;
 use crate::grpc::{self, Code};
 use crate::headers::{self, RINGWAY_EXPLAIN, RINGWAY_OUTCOME, SERVER_TIMING};
 use crate::ids::TraceId;
-use crate::metrics::{EXAMPLE_OF_ABANDONED, EXAMPLE_OF_ERROR, RouteMetrics, StatusClass, UnknownOutcome};
+use crate::metrics::{EXAMPLE_OF_ABANDONED, EXAMPLE_OF_ERROR, StatusClass, UnknownOutcome};
 use crate::rooms::{self, LongConnection, MOVE_SPREAD};
 use crate::router_core::RouterCore;
 use crate::table::{OpenBody, OpenRequest, follow_response};
@@ -95,16 +94,6 @@ fn open_body(exchange: &Exchange<'_>, body: &UpstreamBody) -> Option<OpenBody> {
     }
 }
 
-/// A response is counted when its head arrives. If its body does not, the request counts as failed after all.
-#[derive(Debug)]
-struct IncompleteOfRoute(RouteMetrics);
-
-impl IncompleteCounter for IncompleteOfRoute {
-    fn count(&self) {
-        self.0.incomplete();
-    }
-}
-
 impl RouterCore {
     /// Passes a node's response on to the client.
     #[inline]
@@ -134,7 +123,7 @@ impl RouterCore {
         node_response.body_mut().set_incomplete_counter(|| {
             let route =
                 self.matched_route_metrics(&exchange.facts).filter(|_| !is_failure && !ends_with_status)?;
-            Some(Box::new(IncompleteOfRoute(route.clone())))
+            Some(Box::new(BodyWatch::new(route.clone(), AttemptReport::new(exchange)?)))
         });
         let session = exchange.facts.session.take();
         let session_fields = session

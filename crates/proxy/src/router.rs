@@ -3,10 +3,12 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::SocketAddr;
 use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use arc_swap::{ArcSwap, Cache};
 use http::{Request, Response};
@@ -33,6 +35,7 @@ use crate::hints::ClaimHints;
 use crate::ids::RequestIds;
 use crate::key::RoutingHead;
 use crate::large_value::is_replicated_store;
+use crate::limits::longest_attempt;
 use crate::matching;
 use crate::metrics::WorkerMetrics;
 use crate::options::{RouteError, RoutingOptions};
@@ -80,8 +83,8 @@ pub enum RouterError {
     AccessLog(#[from] AccessLogError),
 }
 
-/// Makes one [`Router`] per worker. The routers of one process share their options, their pseudonym and the capacity
-/// for held requests. A request that is neither held nor misdirected writes nothing that they share.
+/// Makes one [`Router`] per worker. The routers of one process share their options, their pseudonym, their verdicts
+/// on backends, and the capacity for held requests.
 #[derive(Debug, Clone)]
 pub struct Routers {
     published: Arc<ArcSwap<PublishedOptions>>,
@@ -111,7 +114,7 @@ impl Routers {
         let access_log = options.access_log.as_ref().map(AccessLog::start).transpose()?;
         let hold_capacity = Arc::new(Mutex::new(HoldCapacity::new(options.hold.limits)));
         let source = PoolSource::new(feed);
-        let published = PublishedOptions::new(options, hold_capacity, &source);
+        let published = PublishedOptions::new(options, hold_capacity, &source, None);
         Ok(Self {
             published: Arc::new(ArcSwap::from_pointee(published)),
             source,
@@ -153,7 +156,8 @@ impl Routers {
         } else {
             Arc::new(Mutex::new(HoldCapacity::new(options.hold.limits)))
         };
-        let published = Arc::new(PublishedOptions::new(options, hold_capacity, &self.source));
+        let before = Some(&previous.dispatch);
+        let published = Arc::new(PublishedOptions::new(options, hold_capacity, &self.source, before));
         self.published.store(Arc::clone(&published));
         for PublishedPool { options, .. } in &published.dispatch.pools {
             options.source.set_tls(options.tls.clone());
@@ -212,6 +216,7 @@ impl Routers {
                 options,
                 Arc::clone(&previous.dispatch.hold_capacity),
                 &self.source,
+                Some(&previous.dispatch),
             ))
         });
     }
@@ -220,6 +225,18 @@ impl Routers {
     #[must_use]
     pub fn options(&self) -> Arc<RoutingOptions> {
         Arc::clone(&self.published.load().options)
+    }
+
+    /// Whether a backend's queue has no free place, and the longest time that a request of its pool may wait for a response.
+    pub(crate) fn queue_and_timeout(
+        &self,
+        pool: Option<&str>,
+        address: SocketAddr,
+    ) -> Option<(bool, Duration)> {
+        let published = self.published.load();
+        let pools = &published.dispatch.pools;
+        let options = &pools.iter().find(|it| it.name.as_deref() == pool)?.options;
+        Some((options.source.is_full(address), longest_attempt(&published.options, pool, options)))
     }
 
     /// The access log of these routers, if there is one. The server that uses the routers reopens and closes it.

@@ -13,6 +13,7 @@ use ringway_http::client::Client;
 use ringway_http::http1::unparsed_head::InspectedHeaders;
 use ringway_http::tls::HTTP1;
 use ringway_http::upstream::{PoolLimits, TunnelCapacity};
+use tokio::time::Instant;
 
 use crate::access_log::HttpAccessLog;
 use crate::body_memory::SharedBodyMemory;
@@ -43,13 +44,17 @@ pub(crate) struct PublishedOptions {
 }
 
 impl PublishedOptions {
-    /// `source`: that of the pool of all routes that name none.
+    /// `source`: that of the pool of all routes that name none. `before`: what a reload replaces.
     pub(crate) fn new(
         options: RoutingOptions,
         hold_capacity: SharedHoldCapacity,
         source: &PoolSource,
+        before: Option<&PublishedDispatch>,
     ) -> Self {
-        let pools = published_pools(&options, source);
+        let mut pools = published_pools(&options, source);
+        if let Some(before) = before {
+            pools.iter_mut().for_each(|pool| pool.keep_verdicts(&before.pools));
+        }
         for PublishedPool { options, is_plain, .. } in &pools {
             options.source.set_ask_former_owner(options.ask_former_owner);
             options.source.set_queue(options.queue);
@@ -62,6 +67,7 @@ impl PublishedOptions {
         }
         let dispatch = PublishedDispatch {
             pools,
+            origin: before.map_or_else(Instant::now, |before| before.origin),
             hold: options.hold.clone(),
             hold_capacity,
             overload_wait: options.upstream.overload_wait,
@@ -79,21 +85,12 @@ fn published_pools(options: &RoutingOptions, source: &PoolSource) -> Vec<Publish
         options.policies.get(&route.name).is_some_and(|policy| policy.has_pool() || policy.has_answer())
     };
     let is_only = options.pools.len() == 1 && options.routes.iter().all(has_pool);
-    let unnamed = PublishedPool {
-        name: None,
-        is_plain: options.headers.plain_backends,
-        is_only: options.pools.is_empty(),
-        options: PoolOptions {
-            multiplexing: options.upstream.protocol.multiplexing().filter(|_| options.headers.plain_backends),
-            ..PoolOptions::new(source.clone(), options)
-        },
-    };
-    let named = options.pools.iter().map(|(name, options)| PublishedPool {
-        name: Some(name.clone()),
-        is_plain: true,
-        is_only,
-        options: options.clone(),
-    });
+    let is_plain = options.headers.plain_backends;
+    let multiplexing = options.upstream.protocol.multiplexing().filter(|_| is_plain);
+    let general = PoolOptions { multiplexing, ..PoolOptions::new(source.clone(), options) };
+    let unnamed = PublishedPool::new(None, is_plain, options.pools.is_empty(), general);
+    let named = options.pools.iter();
+    let named = named.map(|(name, pool)| PublishedPool::new(Some(name.clone()), true, is_only, pool.clone()));
     std::iter::once(unnamed).chain(named).collect()
 }
 

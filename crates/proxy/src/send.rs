@@ -9,7 +9,7 @@ use std::time::Duration;
 use http::{Response, StatusCode};
 use ringway_dispatch::AttemptFailure::{self, Blameless, Lost, NotSent, RequestFailed};
 use ringway_dispatch::{
-    AdmittedAttempt, AttemptTarget, Node, RequestKind, Upload, admit, debug_log, record_answer,
+    AdmittedAttempt, AttemptTarget, Node, RequestKind, ResponseKind, Upload, admit, debug_log, record_answer,
     record_failure, record_open_answer, within_limits,
 };
 use ringway_http::body::ClientState;
@@ -59,6 +59,7 @@ pub(crate) fn send(
                 );
             }
         };
+        let _probe = target.node.begin_probe(|| core.dispatcher.now());
         let (failure, was_sent);
         {
             let mut sending = Sending::new(core, exchange, &target.node, purpose);
@@ -79,7 +80,7 @@ pub(crate) fn send(
                 open_write: shared.facts.open_request.as_ref().filter(|_| !shared.routed.is_safe()),
             };
             attempt.response_fault.set(None);
-            let outstanding = target.node.begin_attempt(|| core.dispatcher.now());
+            let outstanding = target.node.pool.begin_request();
             let derived = if let Purpose::Derived(request) = purpose { Some(request) } else { None };
             let request = shared.attempt_request(core, target, derived);
             // Pinned in place: one more move would store the future twice.
@@ -254,8 +255,16 @@ fn record_response(
     }
     let is_failure = (is_node_failure(status) && !is_busy)
         || (routed.pool.is_plain && status == StatusCode::INTERNAL_SERVER_ERROR);
-    let is_expected = status.is_server_error() && exchange.limits.errors_expected;
-    record_answer(dispatcher, routed, target, status.into(), is_failure, is_expected);
+    let kind = if status.is_server_error() && exchange.limits.errors_expected {
+        ResponseKind::ExpectedError
+    } else if is_failure {
+        ResponseKind::Error
+    } else if response.body().has_arrived() || exchange.is_long_connection() {
+        ResponseKind::Good
+    } else {
+        ResponseKind::GoodSoFar
+    };
+    record_answer(dispatcher, routed, target, status.into(), kind);
     if routed.progress.is_outcome_unknown() && is_inconclusive(response) {
         *slot = None;
         return AttemptOutcome::Unknown;

@@ -11,9 +11,13 @@
 //!    at a time, so they need no agreement.
 //! 4. **Overload ends** when for a while nothing was refused, and responses have met the target.
 
+mod workers;
+
 use std::time::Duration;
 
 use ringway_topology::Partition;
+
+pub use workers::{ProcessAdmission, WorkerAdmission};
 
 /// Default of the `wait_max` from which all other times follow.
 pub const WAIT_MAX_DEFAULT: Duration = Duration::from_secs(1);
@@ -31,7 +35,7 @@ const CATCH_UP_WAITS: u32 = 4;
 /// Partitions whose numbers differ by a multiple of this count as one.
 const PARTITION_SLOTS: usize = 256;
 
-/// One worker's requests of one kind at one node. Reads and writes wait in different places, so each kind needs its own.
+/// A router's requests of one kind at one node. Reads and writes wait in different places, so each kind needs its own.
 #[derive(Debug, Clone)]
 pub struct AdmissionControl {
     /// [`Self::set_wait_max`].

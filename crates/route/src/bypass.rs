@@ -11,7 +11,7 @@ const TIME_MAX: Duration = Duration::from_secs(160);
 /// A path that has worked for this long begins again with [`TIME_MIN`].
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(300);
 
-/// The bypasses of one node, as one worker sees them.
+/// The bypasses of one node, as one process sees them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Bypass {
     /// Length of the last bypass. Zero if there was none.

@@ -10,8 +10,8 @@
 //! 3. A retry may need a permit from the [`RetryBudget`]. A held request needs [`HoldCapacity`].
 //!
 //! The chooser builds on [`pick()`] for a partition's owners, and on [`candidates()`] for the order of ordinary backends.
-//! [`OutlierDetector`] tells it which backends keep failing. [`room`] says when long connections move. Every error that
-//! the router makes itself is a [`Reason`].
+//! [`health`] tells it which backends keep failing. [`room`] says when long connections move. Every error that the
+//! router makes itself is a [`Reason`].
 //!
 //! [`spread`] lets hot keys leave a busy backend, and [`queue`] lets keys take turns at a full one.
 //!
@@ -49,6 +49,7 @@ pub mod bypass;
 pub mod candidates;
 pub mod chooser;
 mod former_names;
+pub mod health;
 pub mod hold;
 pub mod next_step;
 pub mod outlier;

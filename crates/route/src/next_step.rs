@@ -157,13 +157,14 @@ fn after_response(facts: &RetryFacts) -> Step {
 }
 
 /// A backend may close an idle connection at any time, so the first resend is allowed even if `upstream.retries` is 0.
-/// For a write to a storage node, the verdict decides.
+/// A read is resent once at each backend, and keeps its retries for the other backends. For a write to a storage node, the
+/// verdict decides.
 fn resend_pause(outcome: AttemptOutcome, facts: &RetryFacts) -> Option<Duration> {
     let VerdictContext { plain, safe, replayable, retries, retries_max, .. } = facts.pool;
     let is_harmless = match outcome {
         AttemptOutcome::NotSent(_) => true,
-        AttemptOutcome::Lost(_) if plain => facts.is_idempotent && retries < retries_max.max(1),
-        AttemptOutcome::Lost(_) => safe && facts.resends == 0,
+        AttemptOutcome::Lost(_) if safe => facts.resends == 0,
+        AttemptOutcome::Lost(_) => plain && facts.is_idempotent && retries < retries_max.max(1),
         _ => false,
     };
     let pause = RESEND_PAUSES.get(usize::from(facts.resends)).copied();

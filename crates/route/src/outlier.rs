@@ -33,7 +33,7 @@ impl Default for OutlierOptions {
     }
 }
 
-/// The failures of one node, as one worker sees them.
+/// The failures of one node, as one process sees them.
 ///
 /// The node's failures are counted until it is ejected. When the ejection is over, one request is the probe: its
 /// success resets the count, and its failure ejects the node for twice as long. An ejection affects `any` reads and
@@ -54,9 +54,17 @@ pub const SPARED_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum EjectionState {
-    Counting { failures: u32 },
-    Ejected { until: Duration },
-    Probing { since: Duration },
+    Counting {
+        failures: u32,
+    },
+    Ejected {
+        until: Duration,
+    },
+    Probing {
+        since: Duration,
+    },
+    /// The ejection is over, and the last probe has brought no result.
+    AwaitingProbe,
 }
 
 impl Default for EjectionState {
@@ -65,7 +73,7 @@ impl Default for EjectionState {
     }
 }
 
-/// Time after which a probe is given up if it has no result because its client disconnected.
+/// Time after which a further probe may begin although the last one still waits for its response.
 const PROBE_TIME_MAX: Duration = Duration::from_secs(15);
 
 impl OutlierDetector {
@@ -73,7 +81,7 @@ impl OutlierDetector {
     #[must_use]
     pub fn admits(&self, now: Duration) -> bool {
         match self.state {
-            EjectionState::Counting { .. } => true,
+            EjectionState::Counting { .. } | EjectionState::AwaitingProbe => true,
             EjectionState::Ejected { until } => now >= until,
             EjectionState::Probing { since } => now >= since + PROBE_TIME_MAX,
         }
@@ -113,11 +121,18 @@ impl OutlierDetector {
         }
     }
 
+    /// Records the end of the probe that began at this time. If the probe has brought no result, the next request probes.
+    pub fn end_probe(&mut self, began_at: Duration) {
+        if self.state == (EjectionState::Probing { since: began_at }) {
+            self.state = EjectionState::AwaitingProbe;
+        }
+    }
+
     /// Records a response of the node.
     pub fn succeeded(&mut self) {
         self.failing_since = None;
         match self.state {
-            EjectionState::Probing { .. } => *self = Self::default(),
+            EjectionState::Probing { .. } | EjectionState::AwaitingProbe => *self = Self::default(),
             EjectionState::Counting { .. } => self.state = EjectionState::default(),
             // The request was sent before the ejection, so its success proves nothing.
             EjectionState::Ejected { .. } => {}
@@ -129,7 +144,7 @@ impl OutlierDetector {
         self.failing_since.get_or_insert(now);
         let failures = match self.state {
             EjectionState::Counting { failures } => failures + 1,
-            EjectionState::Probing { .. } => options.failures,
+            EjectionState::Probing { .. } | EjectionState::AwaitingProbe => options.failures,
             EjectionState::Ejected { .. } => return false,
         };
         if failures < options.failures {

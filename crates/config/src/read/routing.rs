@@ -181,7 +181,7 @@ pub(super) fn retry_budget_rows() -> Row<BudgetOptions> {
                 "retries beyond the budget are denied, so that a failing backend is not buried under them",
             ),
         R::count("per_second", |o| &mut o.per_second, 0..=10_000)
-            .doc("Retries per second that are always allowed.")
+            .doc("Retries per second that are always allowed, for all workers together.")
             .because("a router with little traffic may retry this often all the same"),
         R::time("window", |o| &mut o.window, SECOND..=MINUTE)
             .doc("Length of the window.")
@@ -215,7 +215,7 @@ pub(super) fn outlier_rows() -> Row<OutlierOptions> {
     type R = Row<OutlierOptions>;
     let rows = [
         R::count("failures", |o| &mut o.failures, 1..=1_000)
-            .doc("Failures in a row after which a backend is left out.")
+            .doc("Failures in a row after which a backend is left out. Error responses in a row for one key count once.")
             .because("this many failures in a row keep a backend out of `any` reads for a while"),
         R::time("ejection_min", |o| &mut o.ejection_min, MS * 10..=HOUR)
             .doc("How long a backend is left out the first time. Each further time is twice as long.")

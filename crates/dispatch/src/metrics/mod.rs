@@ -21,6 +21,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use prometheus::{Registry, TextEncoder};
+use ringway_net::counters::Label as _;
 
 pub use self::queue::{LONG_QUEUE_WAIT, QueueTraffic};
 pub use cells::{Durations, Histogram, Observation};
@@ -163,6 +164,19 @@ impl Metrics {
         is_idle.then(|| workers.iter().map(|cells| cells.failures.value() + cells.abandoned.value()).sum())
     }
 
+    /// What all workers have sent to a backend. The name is that of [`Self::show_nodes`].
+    #[must_use]
+    pub fn activity(&self, backend: &str) -> Option<BackendActivity> {
+        let mut activity = BackendActivity::default();
+        for cells in self.shared.named.nodes.of(backend)? {
+            let responses: u64 = cells.answers.iter().map(|answers| answers.value()).sum();
+            let errors = cells.answers[StatusClass::ServerError.index()].value();
+            activity.good_responses += responses.saturating_sub(errors);
+            activity.has_open_requests |= cells.connections.outstanding.value() > 0;
+        }
+        Some(activity)
+    }
+
     /// The registry, so that other parts can add collectors.
     #[must_use]
     pub fn registry(&self) -> &Registry {
@@ -176,6 +190,15 @@ impl Metrics {
     pub fn encode(&self) -> Result<String, prometheus::Error> {
         TextEncoder::new().encode_to_string(&self.registry.gather())
     }
+}
+
+/// The result of [`Metrics::activity`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct BackendActivity {
+    /// Number of responses so far, without server errors.
+    pub good_responses: u64,
+    /// Whether a request is open.
+    pub has_open_requests: bool,
 }
 
 impl MetricsState {

@@ -320,6 +320,9 @@ struct Http1Body {
 pub trait IncompleteCounter: std::fmt::Debug {
     /// Called at most once for a response.
     fn count(&self);
+
+    /// Follows [`Self::count`] if the body has broken off, and has not only stalled.
+    fn note_break(&self) {}
 }
 
 #[derive(Debug)]
@@ -400,7 +403,10 @@ impl UpstreamBodyStream {
                 BodySource::Http1(body) => body.call.lease.count_broken_response(),
                 BodySource::Http2(body) => body.counters().broken_responses.increment(),
             }
-            self.on_incomplete.iter().for_each(|counter| counter.count());
+            if let Some(counter) = &self.on_incomplete {
+                counter.count();
+                counter.note_break();
+            }
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Decides when a pool dials its backend, and how long a request waits for a connection. No sockets and no clock.
 //!
-//! A backend is *down* from a failed dial during which no other dial has succeeded, until the next success.
+//! A backend is *down* from a failed dial during which no other dial has succeeded, until the next success. The
+//! successes of all workers count.
 //!
 //! A new connection needs a request at once, because a silent one blocks a thread of a backend like gunicorn. So a dial is
 //! *awaited*: one waiting request is kept for it, and takes no returned connection. Otherwise a pool whose responses are
@@ -73,6 +74,11 @@ struct Outage {
 }
 
 impl DialState {
+    #[inline]
+    pub(super) fn is_down(&self) -> bool {
+        self.outage.is_some()
+    }
+
     /// Why the backend is down. The question keeps the redials going.
     #[inline]
     pub(super) fn ask(&mut self, now: impl FnOnce() -> Instant) -> Option<Reason> {
@@ -104,6 +110,11 @@ impl DialState {
         self.open.retain(|open| open.id != dial.id);
         let took = now - dial.starts_at;
         self.patience = (took < LOSS_DELAY).then(|| LOSS_DELAY.min(2 * took));
+        self.record_success()
+    }
+
+    /// Records that a dial of any worker has succeeded. Returns whether the backend was down.
+    pub(super) fn record_success(&mut self) -> bool {
         self.begun_at_success = self.begun;
         self.outage.take().is_some()
     }

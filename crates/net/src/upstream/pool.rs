@@ -3,7 +3,7 @@
 mod dialing;
 
 use std::any::Any;
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell, RefMut};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::{Rc, Weak};
@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::counters::NodeConnectionCounters;
 use crate::tls::{NodeProtocol, NodeTls, TlsFault};
+use crate::upstream::AllWorkers;
 use crate::upstream::connection::{ConnectionLease, IdleConnection};
 use crate::upstream::dial::{DialState, Fallback};
 
@@ -84,7 +85,12 @@ pub struct NodePool {
     pub(super) all_connections: Rc<Cell<usize>>,
     waiting_requests: Cell<usize>,
     outstanding: Cell<u32>,
+    all_workers: Arc<AllWorkers>,
+    /// Whether `outstanding` is a part of [`AllWorkers::outstanding`].
+    shares_outstanding: Cell<bool>,
     dials: RefCell<DialState>,
+    /// The number of successful dials of all workers that `dials` knows of.
+    known_successes: Cell<u64>,
     /// [`Self::recovered`].
     recovered: Notify,
     /// [`Self::changed`].
@@ -116,6 +122,7 @@ impl UpstreamPools {
         tls: Option<NodeTls>,
         multiplexing: Option<NodeProtocol>,
         counters: Arc<NodeConnectionCounters>,
+        all_workers: Arc<AllWorkers>,
     ) -> Rc<NodePool> {
         let pool = Rc::new(NodePool {
             name: name.to_owned(),
@@ -131,7 +138,10 @@ impl UpstreamPools {
             all_connections: Rc::clone(&self.open_connections),
             waiting_requests: Cell::new(0),
             outstanding: Cell::new(0),
+            all_workers,
+            shares_outstanding: Cell::new(false),
             dials: RefCell::default(),
+            known_successes: Cell::new(0),
             recovered: Notify::new(),
             changed: Rc::default(),
         });
@@ -256,6 +266,9 @@ impl Drop for OutstandingGuard {
     fn drop(&mut self) {
         self.0.outstanding.set(self.0.outstanding.get() - 1);
         self.0.counters.outstanding.add(-1);
+        if self.0.shares_outstanding.get() {
+            self.0.all_workers.end_request();
+        }
     }
 }
 
@@ -266,6 +279,10 @@ impl NodePool {
     pub fn begin_request(self: &Rc<Self>) -> OutstandingGuard {
         self.outstanding.set(self.outstanding.get() + 1);
         self.counters.outstanding.add(1);
+        if self.all_workers.is_counted() {
+            let was_shared = self.shares_outstanding.replace(true);
+            self.all_workers.begin_requests(if was_shared { 1 } else { self.outstanding.get() });
+        }
         OutstandingGuard(Rc::clone(self))
     }
 
@@ -286,13 +303,29 @@ impl NodePool {
     #[inline]
     #[must_use]
     pub fn outage(&self) -> Option<Reason> {
-        self.dials.borrow_mut().ask(Instant::now)
+        if !self.dials.borrow().is_down() {
+            return None;
+        }
+        self.current_dials().ask(Instant::now)
+    }
+
+    /// The state of the dials, after the successes of the other workers. Otherwise some workers would pass a backend that
+    /// others use again.
+    #[cold]
+    fn current_dials(&self) -> RefMut<'_, DialState> {
+        let successes = self.all_workers.successful_dials();
+        let has_news = self.known_successes.replace(successes) != successes;
+        if has_news && self.dials.borrow_mut().record_success() {
+            self.recovered.notify_waiters();
+            self.changed.notify_waiters();
+        }
+        self.dials.borrow_mut()
     }
 
     /// Whether a request with [`Fallback::Fail`] would wait for the node.
     #[must_use]
     pub fn is_worth_waiting(&self) -> bool {
-        self.dials.borrow().hope_end().is_none_or(|end| Instant::now() < end)
+        self.current_dials().hope_end().is_none_or(|end| Instant::now() < end)
     }
 
     /// Wakes the requests in [`UpstreamPools::wait_for`].

@@ -164,7 +164,7 @@ impl BodyFollower for CallResponse {
                 self.cut(CallEnd::Moved);
             }
             if !std::mem::replace(&mut self.has_message, true) {
-                self.tally.iter().for_each(|tally| tally.report(true));
+                self.tally.iter().for_each(|tally| tally.report.node.record_success());
             }
         } else {
             self.end(CallEnd::Status(

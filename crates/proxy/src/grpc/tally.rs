@@ -1,15 +1,14 @@
 //! Counts a call when it ends, because only then its status is known.
 
-use std::rc::Rc;
 use std::time::Duration;
 
-use ringway_dispatch::{Node, Nodes};
 use ringway_http::clock;
 use ringway_route::Reason;
+use ringway_route::health::Failure;
 use ringway_route::reason::advice::{GRPC_CODES, INCOMPLETE_RESPONSE};
-use tokio::time::Instant;
 
 use super::status::CallEnd;
+use crate::attempt_report::AttemptReport;
 use crate::exchange::Exchange;
 use crate::metrics::{MethodClass, RouteMetrics, StatusClass};
 use crate::router_core::RouterCore;
@@ -17,10 +16,7 @@ use crate::router_core::RouterCore;
 /// The counters of a call's route and backend.
 pub(super) struct Tally {
     route: RouteMetrics,
-    node: Rc<Node>,
-    nodes: Rc<Nodes>,
-    /// The origin of the times of outlier detection.
-    worker_began: Instant,
+    pub(super) report: AttemptReport,
     method: MethodClass,
     path: Box<str>,
     /// The time until the head of the response: of the call, and of its last attempt.
@@ -33,9 +29,7 @@ impl Tally {
         let (now, progress) = (clock::now(), &exchange.routed.progress);
         Some(Self {
             route: core.matched_route_metrics(&exchange.facts)?.clone(),
-            node: progress.node.clone()?,
-            nodes: Rc::clone(&exchange.routed.pool.nodes),
-            worker_began: now - core.dispatcher.now(),
+            report: AttemptReport::new(exchange)?,
             method: exchange.facts.method,
             path: exchange.head().uri.path().into(),
             elapsed: (now - progress.started, now - progress.attempt_started),
@@ -43,36 +37,37 @@ impl Tally {
         })
     }
 
-    /// Tells outlier detection whether the backend works.
-    pub(super) fn report(&self, is_working: bool) {
-        self.nodes.report(&self.node, || clock::now() - self.worker_began, is_working);
-    }
-
     pub(super) fn count(self, end: CallEnd) {
         let code = end.code().name();
         let example = || format!("{code} for {}", self.path);
         self.route.code(code);
         let is_expected = self.are_errors_expected && !matches!(end, CallEnd::Broken(_));
-        end.is_backend_working().inspect(|is_working| self.report(*is_working || is_expected));
+        let node = &self.report.node;
+        match end.is_backend_working() {
+            None => {}
+            Some(is_working) if is_working || is_expected => node.record_success(),
+            Some(_) if matches!(end, CallEnd::Broken(_)) => self.report.blame(Failure::Connection),
+            Some(_) => self.report.blame(Failure::ErrorStatus { key: self.report.key }),
+        }
         let Some(class) = end.class() else { return };
         self.route.response(self.method.into(), class, self.elapsed.0);
         match end {
             CallEnd::Expired if !is_expected => {
                 self.route.cause(Reason::Deadline.label(), class, example().as_bytes());
-                return self.node.count_expired(self.elapsed.1);
+                return node.count_expired(self.elapsed.1);
             }
             CallEnd::RequestFailed(reason) => self.route.cause(reason.label(), class, self.path.as_bytes()),
             _ => {}
         }
-        self.node.count_answer(class, self.elapsed.1);
+        node.count_answer(class, self.elapsed.1);
         match (class, is_expected) {
             (StatusClass::ServerError, true) => {
                 self.route.expected_error();
-                self.node.count_expected_error();
+                node.count_expected_error();
             }
             (StatusClass::ServerError, false) if matches!(end, CallEnd::Broken(_)) => {
                 self.route.cause(INCOMPLETE_RESPONSE, class, example().as_bytes());
-                self.node.count_broken_error();
+                node.count_broken_error();
             }
             (StatusClass::ServerError | StatusClass::ClientError, false)
                 if matches!(end, CallEnd::Status(_)) && GRPC_CODES.iter().any(|(name, _)| *name == code) =>

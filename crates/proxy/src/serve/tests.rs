@@ -20,6 +20,7 @@ mod spans;
 mod sticky;
 mod tls;
 mod wire;
+mod workers;
 
 use std::cell::Cell;
 use std::future::poll_fn;

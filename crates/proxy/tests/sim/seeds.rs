@@ -36,6 +36,10 @@ const FAULT_KINDS: [FaultKind; 17] = {
     ]
 };
 const DEADLINES: [Millis; 10] = [10, 100, 500, 1_000, 2_500, 5_000, 5_000, 15_000, 15_000, 30_000];
+const WORKERS: [usize; 6] = [1, 1, 1, 2, 8, 32];
+/// The reads that show how all workers leave a backend and return to it, and the pause between two of them.
+const RETURN_READS: u64 = 120;
+const RETURN_READ_PAUSE: Millis = 100;
 /// More requests than a worker dials for at a time.
 const LARGE_BURST: usize = 20;
 /// More failures than an ejection needs.
@@ -59,6 +63,7 @@ pub(crate) fn plan(seed: u64) -> Plan {
         stream_percent: dice.pick([0, 0, 0, 0, 25]),
         upload_percent: dice.pick([0, 0, 0, 20]),
         impatient_percent: dice.pick([0, 0, 40]),
+        has_long_outage: false,
         slow_percent: dice.pick([0, 10, 50]),
         http2_percent: dice.pick([0, 0, 30, 100]),
         dice,
@@ -72,6 +77,9 @@ pub(crate) fn plan(seed: u64) -> Plan {
     }
     if planner.plan.setup.spreads {
         planner.add_hot_key();
+    }
+    if planner.has_long_outage {
+        planner.add_long_outage();
     }
     for _ in 0..2 + planner.dice.0.below(4) {
         planner.add_episode();
@@ -90,7 +98,7 @@ fn setup(seed: u64, dice: &mut Dice) -> Setup {
         delay_max: dice.pick([0, 0, 1, 3]),
         buffer_bytes: dice.pick([2 << 10, 64 << 10]),
         proxies: dice.pick([1, 1, 1, 2]),
-        workers_per_proxy: dice.pick([1, 1, 2]),
+        workers_per_proxy: dice.pick(WORKERS),
         backends: dice.pick([1, 2, 3]).max(if routing == Misses { 2 } else { 1 }),
         replicas: dice.pick([1, 2, 2]),
         backend_protocol: dice.pick([Protocol::Http1, Protocol::Http1, Protocol::Http2]),
@@ -122,6 +130,7 @@ struct Planner {
     list: Vec<Listing>,
     fault_kinds: Vec<FaultKind>,
     has_changes: bool,
+    has_long_outage: bool,
     stream_percent: u64,
     upload_percent: u64,
     impatient_percent: u64,
@@ -130,7 +139,7 @@ struct Planner {
 }
 
 impl Planner {
-    /// Half of the seeds turn on a group of features that act on each other. Independent choices seldom have a whole group.
+    /// Most seeds turn on a group of features that act on each other. Independent choices seldom have a whole group.
     fn choose_theme(&mut self) {
         use FaultKind::*;
         let (setup, dice) = (&mut self.plan.setup, &mut self.dice);
@@ -157,8 +166,32 @@ impl Planner {
                 (self.stream_percent, self.http2_percent, setup.client_idle_timeout) = (20, 100, 300);
                 (self.fault_kinds, self.has_changes) = (Vec::new(), false);
             }
+            // A backend is ejected, and returns.
+            5 => {
+                setup.routing = Routing::Key;
+                setup.backends = 2;
+                setup.replicas = 2;
+                setup.workers_per_proxy = dice.pick([1, 8, 32]);
+                self.fault_kinds = vec![dice.pick([Errors, Errors, Restart, Cut, Truncate, CrashAfterApply])];
+                self.has_long_outage = true;
+            }
             _ => {}
         }
+    }
+
+    /// Backend 0 fails for the first half of many reads. The reads take turns among its keys, and go to any worker.
+    fn add_long_outage(&mut self) {
+        let Plan { setup, requests, faults, .. } = &mut self.plan;
+        let length = RETURN_READS * RETURN_READ_PAUSE;
+        let outage = length / 4 + self.dice.time([length / 4]);
+        faults.push(Fault { at: self.now + 200, length: outage, backend: 0, kind: self.fault_kinds[0] });
+        let workers = self.dice.pick([2, setup.workers()]).min(setup.workers());
+        for step in 0..RETURN_READS {
+            let read = Request::new(self.now + step * RETURN_READ_PAUSE, Operation::Get);
+            let key = step as usize * setup.backends % KEYS;
+            requests.push(Request { key, worker: self.dice.0.index(workers), ..read });
+        }
+        self.now += length;
     }
 
     /// Reads that make key 0 hot. Only its response shows that the last one is an event stream.
@@ -255,11 +288,15 @@ impl Planner {
         self.plan.requests.extend([write, read]);
     }
 
-    /// Steady reads, from which one worker learns of the disturbance, and a write just after it.
+    /// Steady reads, from which one worker learns of the disturbance, and a write just after it. Half of these series have
+    /// two keys of one backend, because errors for one key eject no backend.
     fn add_reads_and_write(&mut self, start: Millis, length: Millis) {
         let (key, end) = (self.dice.mostly_first(KEYS), start + length + self.dice.time([200]));
-        let read =
-            |step| Request { key, ..Request::new(start + step * length / STEADY_READS, Operation::Get) };
+        let keys = [key, (key + self.dice.pick([0, self.plan.setup.backends])) % KEYS];
+        let read = |step| Request {
+            key: keys[step as usize % 2],
+            ..Request::new(start + step * length / STEADY_READS, Operation::Get)
+        };
         self.plan.requests.extend((0..STEADY_READS).map(read).chain([Request::new(end, Operation::Put)]));
     }
 

@@ -1,8 +1,8 @@
-//! TLS and connection reuse for health checks. They use the same settings as requests, even after a reload.
+//! What health checks take from the data plane, even after a reload: TLS, connection reuse, and the load of a backend.
 
 use std::sync::{Arc, OnceLock};
 
-use ringway_backends::{CheckConnector, CheckStream, ReuseTerms};
+use ringway_backends::{BackendLoad, CheckConnector, CheckOrder, CheckStream, ReuseTerms};
 use ringway_proxy::ProxyReloader;
 use ringway_proxy::options::UpstreamProtocol;
 use ringway_proxy::tls::{HTTP1, UpstreamTls};
@@ -18,6 +18,7 @@ pub(super) fn connector(
     initial: (Option<UpstreamTls>, UpstreamProtocol),
 ) -> CheckConnector {
     let (proxy, pool_name) = (Arc::clone(data_plane), pool.map(str::to_owned));
+    let load = load_of(Arc::clone(data_plane), pool.map(str::to_owned));
     let (data_plane, pool) = (Arc::clone(data_plane), pool.map(str::to_owned));
     CheckConnector::new(move |order, socket| {
         let routing = data_plane.get().map(ProxyReloader::routing);
@@ -42,6 +43,19 @@ pub(super) fn connector(
         })
     })
     .reusing(move |order| reuse_terms(proxy.get()?, pool_name.as_deref(), order.id.as_str()))
+    .knowing_loads(load)
+}
+
+fn load_of(data_plane: DataPlane, pool: Option<String>) -> impl Fn(&CheckOrder) -> Option<BackendLoad> {
+    move |order| {
+        let load = data_plane.get()?.backend_load(pool.as_deref(), order.id.as_str(), order.address)?;
+        Some(BackendLoad {
+            responses: load.activity.good_responses,
+            has_open_requests: load.activity.has_open_requests,
+            is_full: load.is_full,
+            request_timeout: load.request_timeout,
+        })
+    }
 }
 
 /// Each reload and each renewed certificate replaces the routing options, and so ends the kept connections.

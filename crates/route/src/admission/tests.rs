@@ -22,7 +22,7 @@ struct Moment {
     upload_ms: u64,
     /// Responses leave at multiples of this time.
     commit_ms: u64,
-    /// Another limit on the open requests of each router.
+    /// Another limit on the open requests of each worker.
     open_max: Option<u32>,
 }
 
@@ -30,7 +30,7 @@ struct Moment {
 struct Request {
     at: u64,
     uploaded_at: u64,
-    router: usize,
+    worker: usize,
     partition: Partition,
 }
 
@@ -49,7 +49,7 @@ fn run(seed: u64, end_ms: u64, moment_at: impl Fn(u64) -> Moment) -> Run {
     run_with(AdmissionControl::default(), seed, end_ms, moment_at)
 }
 
-/// The seed chooses the node's rate, the number of routers, and the arrivals.
+/// The seed chooses the node's rate, the numbers of routers and of their workers, and the arrivals.
 fn run_with(control: AdmissionControl, seed: u64, end_ms: u64, moment_at: impl Fn(u64) -> Moment) -> Run {
     let mut state = seed;
     let mut below = move |bound: u64| {
@@ -57,7 +57,12 @@ fn run_with(control: AdmissionControl, seed: u64, end_ms: u64, moment_at: impl F
         (state >> 33) % bound
     };
     let (per_second, ms) = (600 + below(3_000), Duration::from_millis);
-    let mut routers = vec![control; 1 << (seed % 4)];
+    let workers_per_router = [1, 8, 32][seed as usize / 4 % 3];
+    let routers = (0..1 << (seed % 4)).map(|_| ProcessAdmission::default());
+    let processes = routers.flat_map(|process| vec![process; workers_per_router]);
+    let mut workers: Vec<_> =
+        processes.map(|process| WorkerAdmission::new(control.clone(), process)).collect();
+    let mut open = vec![0; workers.len()];
     let mut run = Run { per_second, served: Vec::new(), refused: Vec::new() };
     let (mut queue, mut responses) = (VecDeque::new(), BTreeMap::<u64, Vec<Request>>::new());
     for at in 0..end_ms {
@@ -67,14 +72,15 @@ fn run_with(control: AdmissionControl, seed: u64, end_ms: u64, moment_at: impl F
         {
             for _ in 0..((load * per_second as f64) as u64 + below(1_000)) / 1_000 {
                 let partition = if is_hot { HOT } else { Partition(8 + below(200) as u32) };
-                let router = below(routers.len() as u64) as usize;
-                let request = Request { at, uploaded_at: at + moment.upload_ms, router, partition };
-                let is_full = moment.open_max.is_some_and(|max| routers[router].open >= max);
+                let worker = below(workers.len() as u64) as usize;
+                let request = Request { at, uploaded_at: at + moment.upload_ms, worker, partition };
+                let is_full = moment.open_max.is_some_and(|max| open[worker] >= max);
                 if is_full {
-                    routers[router].record_full();
+                    workers[worker].record_full();
                 }
-                if routers[router].admits(partition, || ms(at)) && !is_full {
-                    routers[router].begin(partition, is_new);
+                if workers[worker].admits(partition, || ms(at)) && !is_full {
+                    workers[worker].begin(partition, is_new);
+                    open[worker] += 1;
                     queue.push_back(request);
                 } else {
                     run.refused.push(request);
@@ -89,8 +95,9 @@ fn run_with(control: AdmissionControl, seed: u64, end_ms: u64, moment_at: impl F
         }
         for request in responses.remove(&at).unwrap_or_default() {
             let (upload, wait) = (ms(request.uploaded_at - request.at), ms(at - request.uploaded_at));
-            routers[request.router].end(request.partition);
-            routers[request.router].record_service(ms(at), ServiceTimes { upload, wait });
+            open[request.worker] -= 1;
+            workers[request.worker].end(request.partition);
+            workers[request.worker].record_service(ms(at), ServiceTimes { upload, wait });
             run.served.push((request, at));
         }
     }
@@ -217,6 +224,44 @@ fn light_load_below_the_floor_is_not_refused_for_a_wait_that_others_cause() {
 fn backlog_at_another_limit_counts_as_overload() {
     let run = run(0, 5_000, |_| Moment { open_max: Some(700), ..load(2.0) });
     assert!(run.longest_ms(3_000) < 200, "{} ms at {}/s", run.longest_ms(3_000), run.per_second);
+}
+
+/// The node serves 100 requests a second. Its load rises from 50 to 250.
+#[test]
+fn slow_node_is_protected_alike_with_any_number_of_workers() {
+    let ms = Duration::from_millis;
+    let longest_waits = |count: usize| {
+        let process = ProcessAdmission::default();
+        let new = |_| WorkerAdmission::new(AdmissionControl::default(), process.clone());
+        let mut workers: Vec<_> = (0..count).map(new).collect();
+        let mut queue = VecDeque::<(usize, Partition, u64)>::new();
+        let mut longest = [0, 0];
+        for now in 0..40_000 {
+            if now % 10 == 5
+                && let Some((worker, partition, sent)) = queue.pop_front()
+            {
+                let times = ServiceTimes { upload: Duration::ZERO, wait: ms(now - sent) };
+                workers[worker].record_service(ms(now), times);
+                workers[worker].end(partition);
+                let phase = usize::from(now > 30_000);
+                longest[phase] = longest[phase].max(now - sent);
+            }
+            let pause = if now < 10_000 { 20 } else { 4 };
+            let worker = (now / pause) as usize % count;
+            let partition = Partition(now as u32 / 4);
+            if now % pause == 0 && workers[worker].admits(partition, || ms(now)) {
+                workers[worker].begin(partition, true);
+                queue.push_back((worker, partition, now));
+            }
+        }
+        longest
+    };
+    let [first_alone, later_alone] = longest_waits(1);
+    for count in [2, 8, 32] {
+        let [first, later] = longest_waits(count);
+        assert!(first < 2 * first_alone, "{count} workers: {first} ms; one worker: {first_alone} ms");
+        assert!(later <= later_alone + 20, "{count} workers: {later} ms; one worker: {later_alone} ms");
+    }
 }
 
 #[test]

@@ -166,6 +166,18 @@ fn put_whose_resend_finds_no_connection_goes_to_no_second_backend() {
 }
 
 #[test]
+fn read_is_resent_once_at_each_backend_however_many_retries_it_has_used() {
+    for retries in [0, 1] {
+        let pool = VerdictContext { safe: true, others_left: true, retries, ..POST.pool };
+        let read = RetryFacts { pool, is_idempotent: true, is_connection_fault: true, ..POST };
+        assert_eq!(next_step(LOST, &read), Step::Resend(Duration::ZERO));
+        let cause = Reason::UpstreamReset;
+        let after_resend = if retries == 0 { Step::Retry(cause) } else { Step::Fail(cause) };
+        assert_eq!(next_step(LOST, &RetryFacts { resends: 1, ..read }), after_resend);
+    }
+}
+
+#[test]
 fn write_is_not_held_after_its_client_has_closed() {
     let verdict = Some(Verdict::Hold { cause: Reason::NoOwner });
     let step = |has_writer_closed| next_step(REFUSED, &RetryFacts { verdict, has_writer_closed, ..POST });

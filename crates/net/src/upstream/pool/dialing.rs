@@ -33,7 +33,7 @@ impl NodePool {
     /// Starts the dials for this many `wanted` connections, or the redial of a backend that is down.
     pub(super) fn start_dials(self: &Rc<Self>, wanted: usize) {
         let room = self.limits.connections_per_node_max.saturating_sub(self.connections.get());
-        while let Some(dial) = self.dials.borrow_mut().begin(Instant::now(), wanted, room, random::word()) {
+        while let Some(dial) = self.current_dials().begin(Instant::now(), wanted, room, random::word()) {
             // The pause holds no reference to the pool, so the redials end when the backend leaves the map.
             let pool = Rc::downgrade(self);
             tokio::task::spawn_local(async move {
@@ -143,6 +143,7 @@ impl NodePool {
     fn succeed(&self, dial: Dial) {
         self.tls_fault.set(None);
         self.close_surplus();
+        self.known_successes.set(self.all_workers.count_successful_dial());
         let has_recovered = self.dials.borrow_mut().succeed(dial, Instant::now());
         if has_recovered {
             self.recovered.notify_waiters();
@@ -155,7 +156,7 @@ impl NodePool {
     }
 
     fn fail(self: &Rc<Self>, dial: Dial, reason: Reason, is_paused: bool) {
-        self.dials.borrow_mut().fail(dial, Instant::now(), reason, is_paused);
+        self.current_dials().fail(dial, Instant::now(), reason, is_paused);
         self.changed.notify_waiters();
         self.start_dials(0);
     }

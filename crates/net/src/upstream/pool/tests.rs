@@ -108,6 +108,23 @@ fn in_any_history_no_new_connection_stays_silent_and_no_wakeup_is_lost() {
     });
 }
 
+#[test]
+fn successful_dial_of_one_worker_ends_the_outage_for_all() {
+    for_each_seed(async |seed, pool| {
+        let address = SocketAddr::new(BACKEND.ip(), BACKEND.port() + 1);
+        let all_workers = Arc::<AllWorkers>::default();
+        let add = || pool.pools.add("backend", address, None, None, Arc::default(), Arc::clone(&all_workers));
+        let [first, second] = [add(), add()];
+        for node in [&first, &second] {
+            assert!(pool.pools.lease(node, Fallback::OwnRule, Duration::MAX).await.is_err());
+            assert_eq!(node.outage(), Some(Reason::UpstreamRefused));
+        }
+        let _backend = Listener::bind(address, 100);
+        let _lease = pool.pools.lease(&first, Fallback::Fail, Duration::MAX).await.unwrap();
+        assert_eq!(second.outage(), None, "seed {seed}");
+    });
+}
+
 struct TestPool {
     pools: UpstreamPools,
     node: Rc<NodePool>,
@@ -139,7 +156,7 @@ fn for_each_seed(test: impl AsyncFn(u64, Rc<TestPool>)) {
             sim::start(NetworkOptions { seed, delay_max: DELAY_MAX, buffer_bytes: 1 }, |_, _| {});
             let _backend = Listener::bind(BACKEND, 10_000);
             let pools = UpstreamPools::new(limits, NodeProtocol { alpn: b"", refusal: "" });
-            let node = pools.add("backend", BACKEND, None, None, Arc::default());
+            let node = pools.add("backend", BACKEND, None, None, Arc::default(), Arc::default());
             test(seed, Rc::new(TestPool { pools, node })).await;
         });
     }

@@ -95,7 +95,13 @@ impl<'r> Exchange<'r> for LineExchange<'r> {
         let mut stream = BufReader::new(stream);
         stream.write_all(b"get a\n").await.unwrap();
         stream.read_line(&mut self.response).await.unwrap();
-        record_answer(self.dispatcher, &self.routed, target, StatusClass::Success, false, false);
+        record_answer(
+            self.dispatcher,
+            &self.routed,
+            target,
+            StatusClass::Success,
+            ringway_dispatch::ResponseKind::Good,
+        );
         ControlFlow::Break(Ok(()))
     }
 }

@@ -106,28 +106,18 @@ fn put_whose_response_is_lost_gives_a_connection_reset_error() {
 /// Servers that accept connections and close them after each request, for example because a process behind them has
 /// crashed.
 #[test]
-fn get_is_sent_at_most_twice_if_its_connections_keep_breaking() {
+fn get_is_resent_once_after_a_reused_connection_and_keeps_its_retry_for_another_backend() {
     run(async {
-        let plain = || {
+        for (last, status) in [(reply(OK), 200), (reset(), 502)] {
+            let (first, second) =
+                (FakeNode::start([reply(OK), reset(), reset()]).await, FakeNode::start([last]).await);
             let mut options = options();
             options.headers.plain_backends = true;
-            options
-        };
-        let node = FakeNode::start([reply(OK), reset(), reset()]).await;
-        let router = Cluster::derived(&[(node.addr, Alive)]).router(plain());
-        assert_eq!(call(&router, get()).await.0, 200);
-        assert_eq!(error(&router, get()).await, fails(502, Reason::UpstreamReset));
-        assert_eq!(node.requests().len(), 1 + 2, "the first request, and two copies of the second one");
-
-        // The first copy breaks on a new connection to one server, the second one on a reused connection to another.
-        let (first, second) = (FakeNode::start([reset()]).await, FakeNode::start([reply(OK), reset()]).await);
-        let nodes = |health| [(first.addr, health), (second.addr, Alive)];
-        let cluster = Cluster::derived(&nodes(Health::Dead));
-        let router = cluster.router(plain());
-        assert_eq!(call(&router, get()).await.0, 200);
-        cluster.publish(map(Ownership::Derived, 0, &nodes(Alive)));
-        assert_eq!(error(&router, get()).await, fails(502, Reason::UpstreamReset));
-        assert_eq!((first.requests().len(), second.requests().len()), (1, 1 + 1));
+            let router = Cluster::derived(&[(first.addr, Alive), (second.addr, Alive)]).router(options);
+            assert_eq!(call(&router, get()).await.0, 200);
+            assert_eq!(call(&router, get()).await.0, status);
+            assert_eq!((first.requests().len(), second.requests().len()), (1 + 2, 1));
+        }
     });
 }
 
@@ -172,8 +162,8 @@ fn server_that_answers_only_500_is_ejected_if_another_server_is_healthy() {
         let mut options = options();
         options.headers.plain_backends = true;
         let router = Cluster::derived(&[(owner.addr, Alive), (next.addr, Alive)]).router(options);
-        for _ in 0..6 {
-            assert_eq!(call(&router, put("v")).await.0, 500, "a few errors move no client");
+        for key in 0..6 {
+            assert_eq!(call(&router, get_key(key)).await.0, 500, "a few errors move no client");
         }
         skip(SPARED_AFTER).await;
         // The first ejection is over, and this request is the probe.
@@ -194,8 +184,8 @@ fn server_with_only_truncated_responses_is_ejected() {
         let mut options = options();
         options.headers.plain_backends = true;
         let router = Cluster::derived(&[(owner.addr, Alive), (next.addr, Alive)]).router(options);
-        for _ in 0..20 {
-            let response = router.serve(get(), info()).await;
+        for key in 0..20 {
+            let response = router.serve(get_key(key), info()).await;
             let _ = http_body_util::BodyExt::collect(response.into_body()).await;
             skip(SPARED_AFTER / 5).await;
         }
@@ -212,8 +202,8 @@ fn servers_are_not_ejected_if_all_of_them_fail() {
         let mut options = options();
         options.headers.plain_backends = true;
         let router = Cluster::derived(&[(owner.addr, Alive), (next.addr, Alive)]).router(options);
-        for _ in 0..40 {
-            assert_eq!(call(&router, get()).await.0, 500);
+        for key in 0..40 {
+            assert_eq!(call(&router, get_key(key)).await.0, 500);
             skip(Duration::from_millis(300)).await;
         }
         assert!(owner.requests().len() > 20, "{} of 40 requests", owner.requests().len());
@@ -231,8 +221,8 @@ fn error_responses_declared_as_expected_are_not_counted_as_failures() {
         let policy = RoutePolicy { errors_expected: true, ..RoutePolicy::default() };
         options.policies.insert(options.routes[0].name.clone(), policy);
         let router = cluster.router(options);
-        for _ in 0..9 {
-            assert_eq!(call(&router, put("v")).await.0, 503);
+        for key in 0..9 {
+            assert_eq!(call(&router, get_key(key)).await.0, 503);
             skip(SPARED_AFTER).await;
         }
         assert_eq!((owner.requests().len(), next.requests().len()), (9, 0), "the server is not spared");

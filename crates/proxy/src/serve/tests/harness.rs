@@ -291,6 +291,11 @@ pub(super) fn get() -> Request<Body> {
     Request::get("/kv/a").header("host", "h").body(Body::empty()).unwrap()
 }
 
+/// A `GET` for the key with this number.
+pub(super) fn get_key(number: usize) -> Request<Body> {
+    Request::get(format!("/kv/k{number}")).header("host", "h").body(Body::empty()).unwrap()
+}
+
 pub(super) fn put(value: impl Into<Body>) -> Request<Body> {
     Request::put("/kv/a").header("host", "h").body(value.into()).unwrap()
 }

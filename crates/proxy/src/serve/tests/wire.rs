@@ -91,7 +91,7 @@ impl Side {
             open_write: None,
             placed: None,
         };
-        let outstanding = self.node.begin_attempt(|| Duration::ZERO);
+        let outstanding = self.node.pool.begin_request();
         let request = plain_request(&parts, request_body.start_attempt());
         let mut response = None;
         let outcome = forward(outstanding, request, &attempt, &mut response).await;
@@ -664,7 +664,7 @@ fn request_counts_as_sent_after_its_first_byte() {
             placed: None,
         };
         let sent = &attempt.sent;
-        let (outstanding, mut response) = (side.node.begin_attempt(|| Duration::ZERO), None);
+        let (outstanding, mut response) = (side.node.pool.begin_request(), None);
         let mut attempt = pin!(forward(outstanding, request, &attempt, &mut response));
         assert!(waits(attempt.as_mut()).await && !sent.get(), "still connecting");
         let node = async {

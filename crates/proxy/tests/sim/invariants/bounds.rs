@@ -39,7 +39,8 @@ impl Checker<'_> {
         if record.sends.len() > sends_max {
             let has_closed = |pair: &[Sending]| history.sockets[&pair[0].link.port].dropped <= pair[1].at;
             let closed = record.sends.windows(2).filter(|pair| has_closed(pair)).count();
-            let may_be_stale = setup.retries == 0 && record.sends.len() <= sends_max + closed.min(sends_max);
+            let may_be_resent = setup.retries == 0 || !record.request.is_write();
+            let may_be_stale = may_be_resent && record.sends.len() <= sends_max + closed.min(sends_max);
             let text = format!("is sent {} times; the limit is {sends_max}", record.sends.len());
             self.blame(Bounds, record, &text, &[(StaleConnection, may_be_stale)]);
         }

@@ -1,7 +1,7 @@
-//! The twelve invariants. They judge a history, and know nothing of the proxy's inner state.
+//! The thirteen invariants. They judge a history, and know nothing of the proxy's inner state.
 //!
 //! `requests` has invariants 1 to 4, `values` has 5, `service` has 6 and 7, `bounds` has 8, and `queues` 9 and 10.
-//! `store` has 11 and 12, and 6 and 7 for storage nodes.
+//! `store` has 11 and 12, and 6 and 7 for storage nodes. `verdicts` has 13.
 
 mod bounds;
 mod queues;
@@ -9,6 +9,7 @@ mod requests;
 mod service;
 mod store;
 mod values;
+mod verdicts;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -33,6 +34,7 @@ pub(crate) enum Invariant {
     Fairness,
     Linearizability,
     Persistence,
+    OneVerdict,
 }
 
 /// The known cases in which an invariant does not hold. docs/reference/limits.md has a line for each.
@@ -52,8 +54,6 @@ pub(crate) enum Exception {
     QueuedRequest,
     StaleConnection,
     UnannouncedEvents,
-    ReadWithoutRetry,
-    LateBlame,
 }
 
 #[derive(Default)]
@@ -88,6 +88,7 @@ pub(crate) fn check(history: &History) -> Findings {
         checker.check_service(record);
         checker.check_placement(record);
         checker.check_failover(record);
+        checker.check_return(record);
         checker.check_room(record);
         checker.check_retries(record);
         checker.check_queue_limit(record);

@@ -3,9 +3,7 @@
 use ringway_proxy::Reason;
 
 use super::Checker;
-use super::Exception::{
-    ConnectionLimit, LateBlame, QueuedRequest, ReadWithoutRetry, UnannouncedEvents, UnrepeatablePut,
-};
+use super::Exception::{ConnectionLimit, QueuedRequest, UnannouncedEvents, UnrepeatablePut};
 use super::Invariant::{Isolation, Recovery};
 use crate::faults::{Change, Fault, FaultKind, Listing};
 use crate::history::{Head, NEVER, Outcome, Record};
@@ -57,10 +55,8 @@ impl Checker<'_> {
                 && !record.applied.is_empty();
             let exceptions = [
                 (UnrepeatablePut, is_unrepeatable),
-                (ReadWithoutRetry, self.is_given_up_without_retry(record)),
                 (ConnectionLimit, self.is_crowded(record)),
                 (QueuedRequest, self.may_be_queued(record)),
-                (LateBlame, self.has_passed_owner_of_broken_response(record)),
             ];
             self.blame(invariant, record, &text, &exceptions);
         }
@@ -131,12 +127,7 @@ impl Checker<'_> {
         if let Some(other) = open.find(|other| other.served_by() != record.served_by()) {
             let text = format!("has another backend than stream {} of its room", other.id);
             let is_unannounced = self.setup.routing == Routing::Misses && other.request.looks_like_get();
-            let is_closed = matches!(record.outcome, Outcome::Broken(_));
-            let exceptions = [
-                (UnannouncedEvents, is_unannounced),
-                (LateBlame, is_closed && self.has_passed_owner_of_broken_response(record)),
-            ];
-            self.blame(Recovery, record, &text, &exceptions);
+            self.blame(Recovery, record, &text, &[(UnannouncedEvents, is_unannounced)]);
         }
     }
 
@@ -247,28 +238,6 @@ impl Checker<'_> {
             }
             _ => false,
         }
-    }
-
-    /// Whether a stream has gone to another backend than its key's owner, whose response has broken off at its worker.
-    fn has_passed_owner_of_broken_response(&self, record: &Record) -> bool {
-        let owner = record.request.key % self.setup.backends;
-        let has_broken_off = |other: &Record| {
-            other.request.worker == record.request.worker
-                && other.served_by() == Some(owner)
-                && matches!(other.outcome, Outcome::Broken(_))
-                && other.ended < record.began
-        };
-        record.request.is_stream()
-            && record.served_by().is_some_and(|backend| backend != owner)
-            && self.history.records.iter().any(has_broken_off)
-    }
-
-    fn is_given_up_without_retry(&self, record: &Record) -> bool {
-        let list = self.history.list_before(record.responded + 1);
-        self.setup.retries == 0
-            && !record.request.is_write()
-            && record.head == Some(Head::Proxy(Reason::UpstreamTimeout))
-            && record.sends.last().is_some_and(|send| list[send.link.backend] == Listing::Dead)
     }
 
     /// Whether the request may have met the limit of connections.

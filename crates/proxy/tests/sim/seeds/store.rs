@@ -19,7 +19,7 @@ pub(super) fn plan(seed: u64, mut dice: Dice) -> Plan {
         delay_max: dice.pick([0, 0, 1, 3]),
         buffer_bytes: dice.pick([2 << 10, 64 << 10]),
         proxies: dice.pick([1, 2]),
-        workers_per_proxy: dice.pick([1, 1, 2]),
+        workers_per_proxy: dice.pick(super::WORKERS),
         backends: dice.pick([3, 3, 4]),
         replicas: dice.pick([2, 3, 3]),
         has_keys_in_bodies: dice.percent(10),
