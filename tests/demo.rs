@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic names the line that failed")]
 
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -97,6 +98,9 @@ fn commands_printed_by_the_demo_succeed_and_its_data_survives_a_restart() {
     assert_eq!(client.get(&format!("{proxy}/kv/mine")).text(), "my value", "the other nodes serve its keys");
     let again = run(&[&["demo", "stop", "n2"][..], &at].concat());
     assert_eq!(again.status.code(), Some(5), "a stopped node cannot be stopped");
+    // The node takes other ports if one of its own is in use. The bind fails only if that is so already.
+    let old_admin = ready["nodes"][1]["admin"].as_str().unwrap();
+    let _other_program = TcpListener::bind(old_admin.trim_start_matches("http://"));
     run_command(&["demo", "start", "n2"]);
     let few = run(&[&["drain", "n3"][..], &at].concat());
     assert!(String::from_utf8_lossy(&few.stderr).contains("too_few_nodes"), "three nodes hold three copies");

@@ -115,7 +115,7 @@ struct DemoCluster<'d> {
 /// A node of the demo, running or stopped.
 struct DemoNodeSlot {
     id: String,
-    /// The node's addresses, which stay the same after a restart.
+    /// The node's addresses, which stay the same after a restart if they are still free.
     addresses: NodeAddresses,
     running: Option<RunningNode>,
 }
@@ -216,8 +216,13 @@ impl<'d> DemoCluster<'d> {
         let Some(slot) = self.nodes.iter_mut().find(|slot| slot.id == id) else {
             anyhow::bail!("the demo has no node {id}");
         };
-        let config = settings::node(id, self.directory, slot.addresses, &seeds)?;
-        let node = process::kv::start(config).await?;
+        let config_at = |addresses| settings::node(id, self.directory, addresses, &seeds);
+        let node = match process::kv::start(config_at(slot.addresses)?).await {
+            Ok(node) => node,
+            // The system may have given a port of the stopped node to another socket.
+            Err(_) => process::kv::start(config_at(NodeAddresses::any())?).await?,
+        };
+        slot.addresses = NodeAddresses::of(&node);
         process::wait_until_ready(node.member()).await?;
         let view = DemoNode::running(id, &url(node.data()), &url(node.admin()));
         slot.running = Some(node);
