@@ -191,13 +191,17 @@ fn dashboard_counts_calls_by_their_grpc_status() {
 }
 
 #[test]
-fn server_that_says_unavailable_loses_its_keys() {
+fn server_that_says_unavailable_for_several_keys_loses_its_keys() {
     let servers = ["a", "b"].map(GrpcServer::start);
     let front = Front::of(&servers);
-    let owner = front.channel.send("Echo", "r", &[]).field("x-server");
-    servers[usize::from(owner == "b")].state.is_sick.store(true, SeqCst);
+    let call = |room: &String| front.channel.send("Echo", room, &[]);
+    let all_rooms = (0..).map(|number: u32| number.to_string());
+    let rooms: Vec<String> = all_rooms.filter(|room| call(room).field("x-server") == "a").take(2).collect();
+    servers[0].state.is_sick.store(true, SeqCst);
+    assert!((0..20).all(|_| call(&rooms[0]).status() == "14"), "one key ejects no server");
     eventually("the other server responds", || {
-        (front.channel.send("Echo", "r", &[]).status() == "0").then_some(())
+        let statuses: Vec<_> = rooms.iter().map(|room| call(room).status()).collect();
+        (statuses == ["0", "0"]).then_some(())
     });
 }
 
