@@ -105,7 +105,7 @@ pub struct CheckConnector {
     load: Option<Arc<Load>>,
 }
 
-type Load = dyn Fn(&CheckOrder) -> Option<BackendLoad> + Send + Sync;
+type Load = dyn Fn(&CheckOrder, Duration) -> Option<BackendLoad> + Send + Sync;
 type Terms = dyn Fn(&CheckOrder) -> Option<ReuseTerms> + Send + Sync;
 type Refusal = dyn Fn(&CheckOrder) -> Option<String> + Send + Sync;
 
@@ -138,11 +138,12 @@ impl CheckConnector {
         Self { reuse_terms: Some(Arc::new(terms)), ..self }
     }
 
-    /// Lets a late check wait behind the requests of a busy backend: see [`CheckPatience`].
+    /// Lets a late check wait behind the requests of a busy backend: see [`CheckPatience`]. The second argument of `load`
+    /// is the longest time of a fast response.
     #[must_use]
     pub fn knowing_loads(
         self,
-        load: impl Fn(&CheckOrder) -> Option<BackendLoad> + Send + Sync + 'static,
+        load: impl Fn(&CheckOrder, Duration) -> Option<BackendLoad> + Send + Sync + 'static,
     ) -> Self {
         Self { load: Some(Arc::new(load)), ..self }
     }
@@ -165,8 +166,8 @@ impl CheckConnector {
         self.reuse_terms.as_ref().and_then(|terms| terms(order)).unwrap_or(no_reuse)
     }
 
-    fn load(&self, order: &CheckOrder) -> Option<BackendLoad> {
-        self.load.as_ref()?(order)
+    fn load(&self, order: &CheckOrder, fast_time: Duration) -> Option<BackendLoad> {
+        self.load.as_ref()?(order, fast_time)
     }
 
     fn refusal(&self, order: &CheckOrder) -> Option<String> {
@@ -229,7 +230,8 @@ impl HealthOptions {
                 return result;
             }
             waited += step;
-            let load = if is_behind_requests.load(Ordering::Relaxed) { connector.load(order) } else { None };
+            let load =
+                if is_behind_requests.load(Ordering::Relaxed) { connector.load(order, step) } else { None };
             if !patience.may_wait(waited, step * 2, load) {
                 return Err(format!("{address}: no response within {} ms", waited.as_millis()));
             }
@@ -363,8 +365,14 @@ mod tests {
             [(true, address.port(), 600), (false, address.port(), 400), (true, 1, 400)]
         {
             let request_timeout = Duration::from_millis(600);
-            let load = BackendLoad { responses: 0, has_open_requests: true, is_full, request_timeout };
-            let connector = CheckConnector::plain().knowing_loads(move |_| Some(load));
+            let load = BackendLoad {
+                responses: 0,
+                fast_responses: 0,
+                has_open_requests: true,
+                is_full,
+                request_timeout,
+            };
+            let connector = CheckConnector::plain().knowing_loads(move |_, _| Some(load));
             let of_requests = SocketAddr::new(address.ip(), request_port);
             let order =
                 CheckOrder { id: "web-1".parse().unwrap(), address: of_requests, host: None, round: 1 };

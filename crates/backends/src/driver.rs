@@ -373,10 +373,11 @@ impl Driver {
                     // Results that have arrived together cost one map.
                     for ended in std::iter::successors(Some(first), |_| self.checks.try_join_next()) {
                         // If a check panics, this task must end, too. Otherwise the backend would never be checked again.
-                        let (order, checker, result) = ended.expect("a check ends");
+                        let (order, mut checker, result) = ended.expect("a check ends");
                         // Another success changes nothing that a view shows.
                         self.is_view_stale |= result.is_err() || self.plane.has_check_problem(&order.id);
                         self.plane.handle_check(Clock::now(), &order, result);
+                        checker.used_at = Clock::now();
                         self.checkers.insert(order.id, checker);
                     }
                 }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use ringway_net::upstream::Fallback;
 use ringway_route::candidates::{PoolHealth, Reach};
 use ringway_route::chooser::{FailedBackend, LastAttempt};
-use ringway_route::{AttemptOutcome, RetryFacts, StatusRule, Step, TriedOwners, VerdictContext};
+use ringway_route::{AttemptOutcome, Reason, RetryFacts, StatusRule, Step, TriedOwners, VerdictContext};
 use ringway_topology::{Health, Map};
 
 use crate::{AttemptTarget, Dispatcher, Node, RoutedRequest};
@@ -15,6 +15,8 @@ pub(crate) struct FailedServer {
     node: Rc<Node>,
     /// The request has had a connection to the backend.
     is_reached: bool,
+    /// The attempt was given up without a response.
+    has_timed_out: bool,
 }
 
 impl RoutedRequest<'_> {
@@ -96,6 +98,22 @@ impl RoutedRequest<'_> {
         self.progress.has_waited = true;
     }
 
+    /// Whether the request has been given up at as many backends as it has retries. A slow read may be the very reason why
+    /// the checks of its backend fail, so its last attempt gets all its time.
+    pub(crate) fn has_timed_out_too_often(&self) -> bool {
+        let timeouts = self.failed_servers.iter().filter(|failed| failed.has_timed_out).count();
+        timeouts >= self.pool.retries_max.max(1) as usize
+    }
+
+    /// Tells the records of the backends that have failed the request that its key is not the cause.
+    #[cold]
+    pub(crate) fn clear_key_at_failed_backends(&self) {
+        let key = self.progress.key_hash();
+        for failed in &self.failed_servers {
+            failed.node.shared.improve(|health| health.record_success_elsewhere(key));
+        }
+    }
+
     /// Ends the request's resends at a backend, and frees its place there.
     pub(crate) fn leave_backend(&mut self) {
         self.resends = 0;
@@ -106,7 +124,12 @@ impl RoutedRequest<'_> {
     pub(crate) fn mark_tried(&mut self, target: &AttemptTarget, outcome: AttemptOutcome) {
         if self.pool.is_plain {
             let is_reached = self.is_connection_fault || !matches!(outcome, AttemptOutcome::NotSent(_));
-            self.failed_servers.push(FailedServer { node: Rc::clone(&target.node), is_reached });
+            let has_timed_out = outcome == AttemptOutcome::Lost(Reason::UpstreamTimeout);
+            self.failed_servers.push(FailedServer {
+                node: Rc::clone(&target.node),
+                is_reached,
+                has_timed_out,
+            });
         } else if !self.progress.is_keyless {
             // Without a key, each attempt has another partition.
             self.tried.insert(target.position);

@@ -78,6 +78,9 @@ pub fn record_answer(
     if target.is_detour && status != StatusClass::ServerError {
         detour::record_answer(dispatcher, request, node, elapsed);
     }
+    if !request.failed_servers.is_empty() && matches!(kind, ResponseKind::Good | ResponseKind::GoodSoFar) {
+        request.clear_key_at_failed_backends();
+    }
     match kind {
         ResponseKind::Good => node.record_success(),
         ResponseKind::GoodSoFar => node.shared.improve(BackendHealth::record_good_head),

@@ -68,7 +68,9 @@ pub fn within_limits<T>(
                 return Err(if deadline <= attempt_end { Reason::Deadline } else { Reason::UpstreamTimeout });
             }
             until = deadline.min(attempt_end);
-            watch = is_watched.then(|| out_of_line(wait_for_better_way(dispatcher, request, target, upload)));
+            let may_give_up = is_watched && !request.has_timed_out_too_often();
+            watch =
+                may_give_up.then(|| out_of_line(wait_for_better_way(dispatcher, request, target, upload)));
         }
     }
 }

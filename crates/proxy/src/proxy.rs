@@ -103,7 +103,7 @@ impl ProxyReloader {
 }
 
 /// The result of [`ProxyReloader::backend_load`].
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct LoadAtBackend {
     /// The requests and responses of all workers.
     pub activity: BackendActivity,

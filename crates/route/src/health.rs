@@ -13,8 +13,8 @@ const RESPONDING_TIME: Duration = Duration::from_secs(1);
 
 /// The record of one backend. The default describes a healthy one.
 ///
-/// *Invariant*: error responses for one key alone eject no backend, and prolong no ejection. Their cause may be the
-/// key's data or its user, and an ejection would move all other keys.
+/// *Invariant*: error responses for one key alone eject no backend, unless another backend serves that key. Their cause
+/// may be the key's data or its user, and an ejection would move all other keys. Only a success ends an ejection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct BackendHealth {
     outlier: OutlierDetector,
@@ -118,10 +118,22 @@ impl BackendHealth {
         });
         let Some(key) = failure.key() else { return self.outlier.failed(now, options) };
         if previous.and_then(Failure::key) == Some(key) {
+            if !self.outlier.is_counting() {
+                // Another key may succeed, so the next probe comes soon.
+                let options = OutlierOptions { ejection_max: options.ejection_min, ..*options };
+                self.outlier.failed(now, &options);
+            }
             return false;
         }
         let options = OutlierOptions { failures: options.failures.max(2), ..*options };
         self.outlier.failed(now, &options)
+    }
+
+    /// Records that another backend has served a request that this one has failed. So its key was not the cause.
+    pub fn record_success_elsewhere(&mut self, key: Option<u64>) {
+        if self.last_failure == Some(Failure::ErrorStatus { key }) {
+            self.last_failure = Some(Failure::ErrorStatus { key: None });
+        }
     }
 
     /// Records the result of a request that the node got although it looked dead.

@@ -42,7 +42,7 @@ pub(crate) struct Checker {
     reuse: ConnectionReuse,
     patience: CheckPatience,
     kept: Option<Connection>,
-    /// When the last check began.
+    /// When the last check ended.
     pub(crate) used_at: Duration,
 }
 
@@ -60,7 +60,14 @@ pub(crate) struct Check<'a> {
 
 impl Checker {
     /// The previous checker if the address and the settings are still the same, or else a new one.
-    pub(crate) fn resume(previous: Option<Box<Self>>, order: &CheckOrder, terms: ReuseTerms) -> Box<Self> {
+    pub(crate) fn resume(
+        mut previous: Option<Box<Self>>,
+        order: &CheckOrder,
+        terms: ReuseTerms,
+    ) -> Box<Self> {
+        // New settings end no hang.
+        let at_same_address = previous.as_mut().filter(|it| it.address == order.address);
+        let patience = at_same_address.map(|it| std::mem::take(&mut it.patience)).unwrap_or_default();
         let is_current = |it: &Self| {
             (it.address, &it.host) == (order.address, &order.host) && it.settings.ptr_eq(&terms.settings)
         };
@@ -75,6 +82,7 @@ impl Checker {
                 used_at: Duration::ZERO,
             })
         });
+        checker.patience = patience;
         checker.reuse.handle_lost_attempts(terms.lost_attempts);
         checker
     }
@@ -93,7 +101,6 @@ impl Checker {
 
     async fn check(&mut self, now: Duration, check: Check<'_>, may_keep: bool) -> Result<(), String> {
         let Check { health, order, connector } = check;
-        self.used_at = now;
         let choice = self.reuse.begin(now, may_keep && connector.refusal(order).is_none(), random::word());
         if let Probe::Http(probe) = &health.probe
             && choice != CheckConnection::Single

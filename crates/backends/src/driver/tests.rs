@@ -3,6 +3,7 @@ use tokio::net::{TcpListener, TcpSocket};
 
 use super::*;
 use crate::list::ListedBackend;
+use crate::{BackendLoad, CheckRules, HttpProbe, Probe};
 
 fn options(addresses: &[SocketAddr]) -> BackendsOptions {
     let listed = addresses.iter().enumerate().map(|(at, address)| {
@@ -48,6 +49,43 @@ async fn backend_that_fails_its_health_check_is_marked_dead_but_keeps_its_partit
     let view =
         views.wait_for(|view| view.backends.as_ref().unwrap().backends[1].check_problem.is_some()).await;
     assert!(view.unwrap().backends.as_ref().unwrap().backends[0].check_problem.is_none());
+}
+
+#[tokio::test]
+async fn frozen_backend_that_looks_full_gets_the_time_of_a_request_only_once() {
+    let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut options = options(&[frozen.local_addr().unwrap()]);
+    let interval = Duration::from_millis(100);
+    options.backends.health = Some(HealthOptions {
+        rules: CheckRules { interval, fast_interval: interval, fall: 10, ..CheckRules::default() },
+        timeout: Duration::from_millis(20),
+        probe: Probe::Http(HttpProbe::get("/")),
+        ..HealthOptions::default()
+    });
+    let request_timeout = 5 * interval;
+    let load = BackendLoad {
+        responses: 0,
+        fast_responses: 0,
+        has_open_requests: true,
+        is_full: true,
+        request_timeout,
+    };
+    options.connector = CheckConnector::plain().knowing_loads(move |_, _| Some(load));
+    let backends = Backends::start(options);
+    let mut views = backends.views();
+    let mut has_waited = false;
+    loop {
+        views.changed().await.unwrap();
+        let problem =
+            views.borrow().backends.as_ref().and_then(|it| it.backends.first()?.check_problem.clone());
+        let problem = problem.unwrap_or_default();
+        if has_waited && problem.ends_with("within 20 ms") {
+            break;
+        }
+        has_waited |= problem.ends_with("within 500 ms");
+        let is_dead = backends.snapshot().load().nodes().iter().any(|node| node.health == Health::Dead);
+        assert!(!(is_dead && problem.ends_with("within 500 ms")), "each check has waited");
+    }
 }
 
 #[tokio::test]

@@ -11,6 +11,8 @@ use std::time::Duration;
 pub struct BackendLoad {
     /// Number of responses so far, without server errors.
     pub responses: u64,
+    /// Number of requests so far that have ended within half of a check's timeout.
+    pub fast_responses: u64,
     /// Whether a request is open.
     pub has_open_requests: bool,
     /// Whether the backend has a `queue`, and all its places are taken.
@@ -24,6 +26,8 @@ pub struct BackendLoad {
 pub struct CheckPatience {
     /// [`BackendLoad::responses`] when the first of these checks was slow.
     responses_before: Option<u64>,
+    /// [`BackendLoad::fast_responses`] when the present check became slow.
+    fast_responses_before: u64,
     extra_time: ExtraTime,
 }
 
@@ -43,10 +47,13 @@ impl CheckPatience {
         let Some(load) = load else { return waited < timeout };
         let responses_before = *self.responses_before.get_or_insert(load.responses);
         if waited < timeout {
+            self.fast_responses_before = load.fast_responses;
             return true;
         }
         let is_working = load.has_open_requests && load.responses > responses_before;
-        let is_busy = load.is_full || is_working;
+        // A request that came after the check has found a free worker. So the check hangs for another reason.
+        let is_overtaken = load.fast_responses > self.fast_responses_before;
+        let is_busy = load.is_full || (is_working && !is_overtaken);
         if !is_busy || waited >= load.request_timeout || self.extra_time == ExtraTime::Spent {
             return false;
         }
@@ -98,6 +105,7 @@ mod tests {
     fn load(responses: u128, has_open_requests: bool, is_full: bool) -> BackendLoad {
         BackendLoad {
             responses: responses as u64,
+            fast_responses: 0,
             has_open_requests,
             is_full,
             request_timeout: REQUEST_TIMEOUT,
@@ -121,6 +129,18 @@ mod tests {
         assert_eq!(death(load(7, false, false)), Some(4), "idle");
         assert_eq!(death(load(7, true, false)), Some(4), "open requests");
         assert_eq!(death(load(7, true, true)), Some(18), "full");
+    }
+
+    #[test]
+    fn check_that_requests_overtake_waits_no_longer() {
+        for pause in [10, 500, 2_000] {
+            let half_hung = |now: Duration| {
+                let load = load(now.as_millis() / pause, true, false);
+                BackendLoad { fast_responses: load.responses, ..load }
+            };
+            let death = time_of_death(Duration::MAX, half_hung).map(|time| time.as_secs());
+            assert_eq!(death, Some(4), "a fast response each {pause} ms");
+        }
     }
 
     #[test]

@@ -117,6 +117,13 @@ impl Durations {
         self.counts.iter().sum()
     }
 
+    /// The number of durations in the buckets that end at or below `limit`.
+    #[must_use]
+    pub fn count_within(&self, limit: Duration) -> u64 {
+        let buckets = BUCKET_BOUNDS_NANOS.partition_point(|bound| Duration::from_nanos(*bound) <= limit);
+        self.counts[..buckets].iter().sum()
+    }
+
     /// The durations that were added after `earlier`.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {

@@ -172,6 +172,7 @@ impl Metrics {
             let responses: u64 = cells.answers.iter().map(|answers| answers.value()).sum();
             let errors = cells.answers[StatusClass::ServerError.index()].value();
             activity.good_responses += responses.saturating_sub(errors);
+            activity.durations.add(&cells.duration);
             activity.has_open_requests |= cells.connections.outstanding.value() > 0;
         }
         Some(activity)
@@ -193,10 +194,12 @@ impl Metrics {
 }
 
 /// The result of [`Metrics::activity`].
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default)]
 pub struct BackendActivity {
     /// Number of responses so far, without server errors.
     pub good_responses: u64,
+    /// The durations of all attempts so far.
+    pub durations: Durations,
     /// Whether a request is open.
     pub has_open_requests: bool,
 }

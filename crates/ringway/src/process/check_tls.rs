@@ -1,6 +1,7 @@
 //! What health checks take from the data plane, even after a reload: TLS, connection reuse, and the load of a backend.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use ringway_backends::{BackendLoad, CheckConnector, CheckOrder, CheckStream, ReuseTerms};
 use ringway_proxy::ProxyReloader;
@@ -46,11 +47,15 @@ pub(super) fn connector(
     .knowing_loads(load)
 }
 
-fn load_of(data_plane: DataPlane, pool: Option<String>) -> impl Fn(&CheckOrder) -> Option<BackendLoad> {
-    move |order| {
+fn load_of(
+    data_plane: DataPlane,
+    pool: Option<String>,
+) -> impl Fn(&CheckOrder, Duration) -> Option<BackendLoad> {
+    move |order, fast_time| {
         let load = data_plane.get()?.backend_load(pool.as_deref(), order.id.as_str(), order.address)?;
         Some(BackendLoad {
             responses: load.activity.good_responses,
+            fast_responses: load.activity.durations.count_within(fast_time),
             has_open_requests: load.activity.has_open_requests,
             is_full: load.is_full,
             request_timeout: load.request_timeout,

@@ -71,15 +71,30 @@ fn single_error_of_a_second_key_ejects_no_backend() {
 }
 
 #[test]
-fn failing_key_keeps_no_recovered_backend_ejected() {
+fn failing_key_ends_no_ejection_and_lets_the_next_probe_come_soon() {
     let mut health = ejected();
-    let now = 3 * SECOND;
-    assert!(health.begin_attempt(now));
-    assert!(!fail(&mut health, error(4), now));
-    health.end_probe(now);
-    assert!(health.begin_attempt(now), "the next request is a probe, too");
+    for now in (3..100).map(Duration::from_secs) {
+        assert!(health.begin_attempt(now), "a probe in each second");
+        assert!(!fail(&mut health, error(4), now), "the ejection is no new one");
+        health.end_probe(now);
+        assert!(health.outlier().is_spared(now + SECOND / 2));
+    }
+    assert!(health.begin_attempt(100 * SECOND));
     health.record_success();
     assert_eq!(health, BackendHealth::default());
+}
+
+#[test]
+fn errors_for_a_key_that_another_backend_serves_eject_a_backend() {
+    for (served_key, expected) in [(7, Some(4)), (8, None)] {
+        let mut health = BackendHealth::default();
+        let ejection = (0..20).position(|_| {
+            let is_ejected = fail(&mut health, error(7), SECOND);
+            health.record_success_elsewhere(Some(served_key));
+            is_ejected
+        });
+        assert_eq!(ejection, expected, "key {served_key}");
+    }
 }
 
 #[test]

@@ -154,6 +154,32 @@ fn read_from_a_hanging_node_is_retried_when_the_node_is_declared_dead() {
 }
 
 #[test]
+fn read_that_makes_its_backends_fail_their_checks_is_given_up_only_once() {
+    run(async {
+        let first = FakeNode::start([Act::Hang]).await;
+        let second = FakeNode::start([Act::Hang]).await;
+        let third = FakeNode::start([]).await;
+        let nodes =
+            |healths: [Health; 2]| [(first.addr, healths[0]), (second.addr, healths[1]), (third.addr, Alive)];
+        let cluster = Cluster::derived(&nodes([Alive, Alive]));
+        let mut options = options();
+        options.headers.plain_backends = true;
+        let router = cluster.router(options);
+        let deaths = async {
+            eventually(|| first.requests().len() == 1).await;
+            cluster.publish(map(Ownership::Derived, 0, &nodes([Health::Dead, Alive])));
+            eventually(|| second.requests().len() == 1).await;
+            cluster.publish(map(Ownership::Derived, 0, &nodes([Alive, Health::Dead])));
+            tokio::time::sleep(HEALTH_WATCH_DELAY * 2).await;
+        };
+        tokio::select! {
+            answer = call(&router, get()) => panic!("the second backend is still at work: {answer:?}"),
+            () = deaths => assert_eq!(third.requests().len(), 0),
+        }
+    });
+}
+
+#[test]
 fn server_that_answers_only_500_is_ejected_if_another_server_is_healthy() {
     run(async {
         let error = "HTTP/1.1 500 Internal Server Error\r\ncontent-length: 0\r\n\r\n";

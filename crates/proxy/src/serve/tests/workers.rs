@@ -58,6 +58,12 @@ fn long_ejections() -> RoutingOptions {
     options
 }
 
+fn retry_on_503(options: &mut RoutingOptions) {
+    let policy =
+        RoutePolicy { retry_statuses: vec![http::StatusCode::SERVICE_UNAVAILABLE], ..RoutePolicy::default() };
+    options.policies.insert(options.routes[0].name.clone(), policy);
+}
+
 /// Workers that spare the owner for ten minutes.
 async fn sparing(count: usize, cluster: &Cluster) -> Workers {
     let workers = Workers::new(count, cluster, long_ejections());
@@ -124,6 +130,21 @@ fn errors_and_broken_bodies_of_one_key_move_no_other_key() {
 }
 
 #[test]
+fn errors_of_one_key_eject_a_backend_if_the_next_owner_serves_their_retries() {
+    with_each_count(async |count| {
+        let (owner, _next, cluster) = owner_and_next(vec![reply(ERROR); 40]).await;
+        let mut options = long_ejections();
+        retry_on_503(&mut options);
+        let workers = Workers::new(count, &cluster, options);
+        for _ in 0..20 {
+            assert_eq!(call(workers.next(), get()).await.0, 200);
+            skip(SPARED_AFTER).await;
+        }
+        assert_eq!(owner.requests().len(), 5, "{count} workers");
+    });
+}
+
+#[test]
 fn reload_keeps_a_verdict_unless_it_changes_outlier_detection() {
     with_each_count(async |count| {
         let (owner, _next, cluster) = owner_and_next(vec![reply(ERROR); 5]).await;
@@ -173,11 +194,7 @@ fn floor_of_the_retry_budget_is_that_of_the_process() {
         let backend = FakeNode::start(vec![reply(ERROR); 999]).await;
         let mut options = options();
         options.budget = BudgetOptions { percent: 0, per_second: 1, window: Duration::from_secs(60) };
-        let policy = RoutePolicy {
-            retry_statuses: vec![http::StatusCode::SERVICE_UNAVAILABLE],
-            ..RoutePolicy::default()
-        };
-        options.policies.insert(options.routes[0].name.clone(), policy);
+        retry_on_503(&mut options);
         let workers = Workers::new(count, &Cluster::derived(&[(backend.addr, Alive)]), options);
         for _ in 0..80 {
             assert_eq!(workers.status().await, 503);
