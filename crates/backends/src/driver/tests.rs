@@ -57,7 +57,7 @@ async fn frozen_backend_that_looks_full_gets_the_time_of_a_request_only_once() {
     let mut options = options(&[frozen.local_addr().unwrap()]);
     let interval = Duration::from_millis(100);
     options.backends.health = Some(HealthOptions {
-        rules: CheckRules { interval, fast_interval: interval, fall: 10, ..CheckRules::default() },
+        rules: CheckRules { interval, fast_interval: interval, ..CheckRules::default() },
         timeout: Duration::from_millis(20),
         probe: Probe::Http(HttpProbe::get("/")),
         ..HealthOptions::default()
@@ -73,18 +73,20 @@ async fn frozen_backend_that_looks_full_gets_the_time_of_a_request_only_once() {
     options.connector = CheckConnector::plain().knowing_loads(move |_, _| Some(load));
     let backends = Backends::start(options);
     let mut views = backends.views();
-    let mut has_waited = false;
-    loop {
-        views.changed().await.unwrap();
-        let problem =
-            views.borrow().backends.as_ref().and_then(|it| it.backends.first()?.check_problem.clone());
-        let problem = problem.unwrap_or_default();
-        if has_waited && problem.ends_with("within 20 ms") {
-            break;
+    let checks = async {
+        let mut connections = Vec::new();
+        while connections.len() < 20 {
+            connections.push(frozen.accept().await.unwrap());
         }
-        has_waited |= problem.ends_with("within 500 ms");
-        let is_dead = backends.snapshot().load().nodes().iter().any(|node| node.health == Health::Dead);
-        assert!(!(is_dead && problem.ends_with("within 500 ms")), "each check has waited");
+    };
+    let short_check = views.wait_for(|view| {
+        let problem = view.backends.as_ref().and_then(|it| it.backends.first()?.check_problem.as_ref());
+        problem.is_some_and(|problem| problem.ends_with("within 20 ms"))
+    });
+    tokio::select! {
+        biased;
+        view = short_check => drop(view.unwrap()),
+        () = checks => panic!("each check has waited"),
     }
 }
 

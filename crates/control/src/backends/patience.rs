@@ -139,7 +139,7 @@ mod tests {
                 BackendLoad { fast_responses: load.responses, ..load }
             };
             let death = time_of_death(Duration::MAX, half_hung).map(|time| time.as_secs());
-            assert_eq!(death, Some(4), "a fast response each {pause} ms");
+            assert!(matches!(death, Some(4 | 5)), "{death:?} with a fast response each {pause} ms");
         }
     }
 

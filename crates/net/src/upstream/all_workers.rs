@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 pub struct AllWorkers {
     /// Set by the first call of [`Self::outstanding`]. Until then, no request writes the count.
     is_counted: AtomicBool,
+    silences: AtomicU64,
     counts: Counts,
 }
 
@@ -27,6 +28,18 @@ impl AllWorkers {
             self.is_counted.store(true, Ordering::Relaxed);
         }
         self.counts.outstanding.load(Ordering::Relaxed)
+    }
+
+    /// How often a shared connection of any worker has been silent after a call. The link may then be dead for all of them.
+    #[inline]
+    #[must_use]
+    pub fn silences(&self) -> u64 {
+        self.silences.load(Ordering::Relaxed)
+    }
+
+    /// Adds one to [`Self::silences`].
+    pub fn count_silence(&self) {
+        self.silences.fetch_add(1, Ordering::Relaxed);
     }
 
     #[inline]

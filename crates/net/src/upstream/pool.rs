@@ -398,6 +398,12 @@ impl NodePool {
         &self.counters
     }
 
+    /// What this pool shares with the other workers' pools for the backend.
+    #[must_use]
+    pub fn all_workers(&self) -> &Arc<AllWorkers> {
+        &self.all_workers
+    }
+
     pub(super) fn uncount_connection(&self) {
         self.connections.set(self.connections.get() - 1);
         self.wake(Notify::notify_last);

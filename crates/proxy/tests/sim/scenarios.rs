@@ -123,6 +123,30 @@ fn silent_shared_connection_gets_no_new_calls() {
 }
 
 #[test]
+fn silence_on_one_worker_keeps_the_calls_of_the_others_off_a_dead_link() {
+    let call = |at, worker| Request { worker, protocol: Http2, ..Request::new(at, CALL) };
+    let mut plan = plan(Setup { workers_per_proxy: 8, ..pool(2, Http2) }).fault(Cut, 50..30_000);
+    for worker in 0..8 {
+        plan = plan.with(call(0, worker));
+    }
+    plan = plan.with(call(100, 0));
+    for worker in 1..8 {
+        plan = plan.with(call(110 + LOSS_DELAY, worker));
+    }
+    plan.run().expect(9.., |it| it.served_by() == Some(1) && it.sends.len() == 1);
+}
+
+#[test]
+fn slow_call_on_one_worker_costs_the_others_no_connection() {
+    let call = |at, worker| Request { worker, protocol: Http2, ..Request::new(at, CALL) };
+    let plan = plan(Setup { workers_per_proxy: 2, ..pool(1, Http2) }).with(call(0, 1));
+    let history = plan.with(Request { work: 2_000, ..call(100, 0) }).with(call(1_000, 1)).run();
+    history.expect(0.., Record::has_succeeded);
+    assert_eq!(history.sockets.len(), 2);
+    assert!(history.records[2].time() < LOSS_DELAY);
+}
+
+#[test]
 fn silent_shared_connection_keeps_its_open_streams() {
     let stream = Request { protocol: Http2, ..Request::new(0, Stream { length: 5_000 }) };
     let history = plan(pool(1, Http2)).with(stream).fault(Cut, 50..700).series(100..2_000, CALL).run();

@@ -4,6 +4,7 @@
 //! leave in one send.
 
 use std::cell::{Cell, RefCell};
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
@@ -13,6 +14,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use ringway_net::counters::NodeConnectionCounters;
+use ringway_net::upstream::AllWorkers;
 use ringway_reason::Reason;
 use tokio::io::{AsyncWrite as _, AsyncWriteExt as _};
 use tokio::sync::Notify;
@@ -48,6 +50,8 @@ pub(super) struct Connection {
     reads: Cell<u64>,
     silence: RefCell<Silence>,
     has_written: Notify,
+    has_called: Notify,
+    all_workers: Arc<AllWorkers>,
     /// The socket has not taken all output, so new streams take another connection.
     is_congested: Cell<bool>,
     is_loss_reported: Cell<bool>,
@@ -75,6 +79,8 @@ pub(super) async fn open(lease: ConnectionLease, node: &NodePool) -> Result<Rc<C
         reads: Cell::default(),
         silence: RefCell::default(),
         has_written: Notify::new(),
+        has_called: Notify::new(),
+        all_workers: Arc::clone(node.all_workers()),
         is_congested: Cell::default(),
         is_loss_reported: Cell::default(),
         room_freed: Rc::clone(node.changed()),
@@ -114,6 +120,7 @@ impl Driver {
             biased;
             end = poll_fn(|cx| self.poll_end(cx)) => end,
             () = connection.wait_until_dead() => End::Socket(io::ErrorKind::TimedOut.into()),
+            never = connection.report_silences() => match never {},
             () = connection.wait_until_idle(idle_timeout) => End::Unused,
         };
         tracing::debug!(?end, "an HTTP/2 connection to a backend ends");
@@ -177,7 +184,8 @@ impl Driver {
             }
             let mut session = connection.session.borrow_mut();
             session.receive(&mut self.input).map_err(End::Protocol)?;
-            if connection.silence.borrow_mut().handle_read(session.is_probe_unread()) {
+            let silences = connection.all_workers.silences();
+            if connection.silence.borrow_mut().handle_read(session.is_probe_unread(), silences) {
                 connection.room_freed.notify_waiters();
             }
         }
@@ -216,6 +224,21 @@ impl Connection {
         }
     }
 
+    async fn report_silences(&self) -> Infallible {
+        loop {
+            let report_at = self.silence.borrow().report_at();
+            match report_at {
+                Some(time) => sleep_until(time).await,
+                None => self.has_called.notified().await,
+            }
+            if self.silence.borrow_mut().report(Instant::now()) {
+                self.all_workers.count_silence();
+                // Calls that wait for the reply to a probe take another connection now.
+                self.room_freed.notify_waiters();
+            }
+        }
+    }
+
     async fn wait_until_idle(&self, idle_timeout: Duration) {
         loop {
             let is_idle = self.session.borrow().is_idle();
@@ -248,6 +271,16 @@ impl Connection {
     /// [`Self::has_room`], unless the link may be dead.
     pub(super) fn takes_call(&self) -> bool {
         self.has_room() && !self.silence.borrow_mut().doubt(clock::now())
+    }
+
+    /// [`Silence::needs_proof`]. Sends the probe.
+    pub(super) fn needs_proof(&self) -> bool {
+        let is_needed = self.silence.borrow_mut().needs_proof(clock::now(), self.all_workers.silences());
+        if is_needed {
+            self.change(ClientSession::put_probe);
+            self.has_called.notify_one();
+        }
+        is_needed
     }
 
     /// Whether new calls must wait, because TCP may still deliver an abandoned call that would overwrite them. A
@@ -293,6 +326,7 @@ impl StreamHandle {
     pub(super) fn new(connection: Rc<Connection>, open: impl FnOnce(&mut ClientSession) -> u32) -> Self {
         let opened_at = clock::now();
         connection.silence.borrow_mut().handle_call(opened_at);
+        connection.has_called.notify_one();
         Self { id: connection.change(open), opened_at, reads: connection.reads.get(), connection }
     }
 

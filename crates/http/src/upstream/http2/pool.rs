@@ -22,7 +22,7 @@ impl StreamLease {
     #[must_use]
     pub fn pooled(node: &NodePool) -> Option<Self> {
         let must_wait = Self::find(node, Connection::holds_back_calls).is_some();
-        Self::on_live_connection(node).filter(|_| !must_wait)
+        Self::on_live_connection(node).filter(|lease| !must_wait && !lease.0.needs_proof())
     }
 
     /// Waits for a new connection, for the end of a stream, or for a byte on a silent connection.

@@ -26,6 +26,12 @@ pub(super) struct Silence {
     called_at: Option<Instant>,
     /// [`Self::doubt`] has turned a call away, which may wait for the next read.
     is_doubted: bool,
+    /// [`Self::report`] has told the other connections of this silence.
+    is_reported: bool,
+    /// Number of silences that all connections to the backend had reported at the last read.
+    known_silences: u64,
+    /// [`Self::needs_proof`] has held a call back, which waits for the next read.
+    is_awaited: bool,
     /// `None` until the first write.
     pub(super) next_check: Option<Instant>,
     /// The time for the bytes before the probe. `None` until the probe.
@@ -44,8 +50,31 @@ impl Silence {
 
     /// Whether a new call should take another connection, because no byte has followed an earlier call.
     pub(super) fn doubt(&mut self, now: Instant) -> bool {
-        self.is_doubted = self.called_at.is_some_and(|at| now >= at + LOSS_DELAY);
+        self.is_doubted = self.is_reported || self.called_at.is_some_and(|at| now >= at + LOSS_DELAY);
         self.is_doubted
+    }
+
+    /// When [`Self::report`] is due, unless a byte arrives.
+    pub(super) fn report_at(&self) -> Option<Instant> {
+        self.called_at.filter(|_| !self.is_reported).map(|at| at + LOSS_DELAY)
+    }
+
+    /// Whether the backend's other connections must learn of this silence now.
+    pub(super) fn report(&mut self, now: Instant) -> bool {
+        let is_due = self.report_at().is_some_and(|at| now >= at);
+        self.is_reported |= is_due;
+        is_due
+    }
+
+    /// Whether a call must wait for the reply to a probe, because another connection has been silent since the last read.
+    /// Otherwise each worker would lose a call of its own to a dead link. Without a reply, the wait ends in a doubt.
+    pub(super) fn needs_proof(&mut self, now: Instant, silences: u64) -> bool {
+        if silences == self.known_silences {
+            return false;
+        }
+        self.handle_call(now);
+        self.is_awaited = true;
+        !self.doubt(now)
     }
 
     pub(super) fn handle_write(&mut self, now: Instant) {
@@ -54,12 +83,13 @@ impl Silence {
 
     /// Each direction recovers from an outage by itself, so other bytes than the reply to the probe end no stall.
     /// Returns whether calls may have waited for this read.
-    pub(super) fn handle_read(&mut self, is_probe_unread: bool) -> bool {
+    pub(super) fn handle_read(&mut self, is_probe_unread: bool, silences: u64) -> bool {
         let before = std::mem::take(self);
+        self.known_silences = silences;
         self.is_stalled = before.is_stalled && is_probe_unread;
         // No call is written to a stalled connection, so its checks must go on without one.
         self.next_check = before.next_check.filter(|_| self.is_stalled);
-        before.is_doubted || before.is_stalled
+        before.is_doubted || before.is_stalled || before.is_awaited
     }
 
     /// Returns whether the connection is dead. `probe` sends a probe, and returns the number of bytes before it.
@@ -111,16 +141,44 @@ mod tests {
         silence.handle_call(start);
         silence.handle_call(start + LOSS_DELAY / 2);
         assert_eq!([LOSS_DELAY / 2, LOSS_DELAY].map(|time| silence.doubt(start + time)), [false, true]);
-        silence.handle_read(true);
+        silence.handle_read(true, 0);
         assert!(!silence.doubt(start + SILENCE_MAX));
+    }
+
+    #[test]
+    fn silence_is_reported_once_until_the_next_byte() {
+        let start = Instant::now();
+        let mut silence = Silence::default();
+        for round in [start, start + SILENCE_MAX] {
+            assert_eq!(silence.report_at(), None);
+            silence.handle_call(round);
+            let reports = [1, 2, 3].map(|halves| silence.report(round + LOSS_DELAY * halves / 2));
+            assert_eq!(reports, [false, true, false]);
+            silence.handle_read(false, 0);
+        }
+    }
+
+    #[test]
+    fn silence_of_another_connection_holds_calls_until_a_byte_or_a_doubt() {
+        let start = Instant::now();
+        let mut silence = Silence::default();
+        assert!(!silence.needs_proof(start, 0));
+        assert!(silence.needs_proof(start, 1));
+        assert!(silence.handle_read(false, 1), "the call is woken");
+        assert!(!silence.needs_proof(start, 1));
+
+        assert!(silence.needs_proof(start, 2));
+        assert_eq!(silence.report_at(), Some(start + LOSS_DELAY), "the call is woken then");
+        assert!(!silence.needs_proof(start + LOSS_DELAY, 2));
+        assert!(silence.doubt(start + LOSS_DELAY));
     }
 
     #[test]
     fn stall_ends_only_with_the_reply_to_the_probe() {
         let mut silence = Silence { is_stalled: true, ..Silence::default() };
-        silence.handle_read(true);
+        silence.handle_read(true, 0);
         assert!(silence.is_stalled);
-        silence.handle_read(false);
+        silence.handle_read(false, 0);
         assert!(!silence.is_stalled);
     }
 
