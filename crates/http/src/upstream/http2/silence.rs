@@ -56,7 +56,10 @@ impl Silence {
 
     /// When [`Self::report`] is due, unless a byte arrives.
     pub(super) fn report_at(&self) -> Option<Instant> {
-        self.called_at.filter(|_| !self.is_reported).map(|at| at + LOSS_DELAY)
+        if self.is_reported {
+            return None;
+        }
+        self.called_at.map(|at| at + LOSS_DELAY)
     }
 
     /// Whether the backend's other connections must learn of this silence now.
