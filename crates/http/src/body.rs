@@ -54,6 +54,19 @@ enum BodyKind {
     Boxed(Pin<Box<dyn http_body::Body<Data = Bytes, Error = BoxError>>>),
 }
 
+/// How long a client may take nothing of a response, in place of the listener's limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClientPause {
+    /// The limit of the request's route. It governs every timer that the client's silence could start.
+    Limit(Duration),
+    /// A gRPC call without a limit. Its client buffers megabytes, and so takes nothing for minutes if it reads slowly.
+    Buffering,
+}
+
+/// An extension of a response: the backend still takes the request's body, also after the end of the response.
+#[derive(Debug, Clone, Copy)]
+pub struct UploadContinues;
+
 /// Passes a response body on and learns how it ends. The access log does that for each request.
 pub trait BodyFollower {
     /// The next frame of the body.
@@ -68,14 +81,12 @@ pub trait BodyFollower {
     fn size_hint(&self) -> SizeHint;
     /// [`Body::idle_max`] of the body that is passed on.
     fn idle_max(&self) -> Option<Duration>;
-    /// [`Body::unread_max`].
-    fn unread_max(&self) -> Option<Duration> {
-        None
-    }
+    /// [`Body::client_pause`].
+    fn client_pause(&self) -> Option<ClientPause>;
     /// [`Body::begin_drain`].
     fn begin_drain(&mut self) {}
     /// [`Body::poll_while_unread`].
-    fn poll_while_unread(&mut self, _: &mut Context<'_>) {}
+    fn poll_while_unread(&mut self, cx: &mut Context<'_>);
 }
 
 impl Body {
@@ -140,10 +151,15 @@ impl Body {
         }
     }
 
-    /// How long a client of HTTP/2 may take nothing of a response. `None`: the listener's limit holds.
+    /// How long the client may take nothing of a response. `None`: the listener's limit holds.
     #[must_use]
-    pub fn unread_max(&self) -> Option<Duration> {
-        if let BodyKind::Followed(follower) = &self.inner { follower.unread_max() } else { None }
+    #[inline]
+    pub fn client_pause(&self) -> Option<ClientPause> {
+        match &self.inner {
+            BodyKind::Upstream(body) => body.client_pause(),
+            BodyKind::Followed(follower) => follower.client_pause(),
+            BodyKind::Whole(_) | BodyKind::Client(_) | BodyKind::Boxed(_) => None,
+        }
     }
 
     /// Tells a response without an end of its own that its connection is about to close. May be called repeatedly.

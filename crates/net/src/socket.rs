@@ -13,6 +13,13 @@ use tokio::net::TcpStream;
 
 pub use under_tls::TlsSocket;
 
+/// Limit for the bytes that a socket holds and has not sent (`TCP_NOTSENT_LOWAT`). Bytes on the wire do not count, so a
+/// long link keeps its rate.
+///
+/// Without the limit, Linux takes 4 MiB, and wakes the writer when a third of them has left. A peer that reads 32 kB/s
+/// would look stalled for 43 s at a time, and a complete write would say nothing about delivery.
+pub(crate) const UNSENT_BYTES_MAX: u32 = 128 << 10;
+
 /// Sends the last piece of a message immediately, unless the runtime knows that the socket is full.
 ///
 /// Use this only for the last piece. The runtime counts a task's other sends, so that a task that always has more to

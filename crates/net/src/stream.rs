@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
 use tokio::net::TcpStream;
 use tokio_rustls::{client, server};
 
-use crate::socket::{PeerWatch, TlsSocket, send_last};
+use crate::socket::{PeerWatch, TlsSocket, UNSENT_BYTES_MAX, send_last};
 
 /// Bytes to and from a peer.
 pub enum Stream<T> {
@@ -139,6 +139,19 @@ impl<T: TlsStream> Stream<T> {
         let _ = SockRef::from(self.socket()).set_tcp_user_timeout(Some(time));
         #[cfg(not(target_os = "linux"))]
         let _ = time;
+    }
+
+    /// Sets [`UNSENT_BYTES_MAX`], so that writes follow the peer's reads closely. Only on Linux.
+    pub(crate) fn limit_unsent_bytes(&self) {
+        #[cfg(feature = "sim")]
+        if let Self::Sim(socket) = self {
+            return socket.limit_unsent_bytes(UNSENT_BYTES_MAX as usize);
+        }
+        // A Unix socket refuses the option. Its buffer is small anyway.
+        #[cfg(target_os = "linux")]
+        let _ = SockRef::from(self.socket()).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+        #[cfg(not(target_os = "linux"))]
+        let _ = UNSENT_BYTES_MAX;
     }
 
     /// Makes the connection end if the peer's machine has gone.

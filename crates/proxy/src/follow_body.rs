@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Response;
 use http_body::{Body as _, Frame, SizeHint};
-use ringway_http::body::{Body, BodyFollower, BoxError, SplicedBytes};
+use ringway_http::body::{Body, BodyFollower, BoxError, ClientPause, SplicedBytes};
 
 type NextFrame = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 
@@ -68,8 +68,8 @@ impl<F: FnMut(Pin<&mut Body>, &mut Context<'_>) -> NextFrame> BodyFollower for F
         self.body.idle_max()
     }
 
-    fn unread_max(&self) -> Option<Duration> {
-        self.body.unread_max()
+    fn client_pause(&self) -> Option<ClientPause> {
+        self.body.client_pause()
     }
 
     fn poll_while_unread(&mut self, cx: &mut Context<'_>) {

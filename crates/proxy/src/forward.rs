@@ -8,7 +8,7 @@ use ringway_dispatch::{AttemptFailure, Node, NodeRefusal, Pool, RoutedRequest};
 use ringway_http::body::replayable::ReplayableBody;
 use ringway_http::out_of_line;
 use ringway_http::upstream::{
-    Fallback, OutstandingGuard, PreparedRequest, UpstreamBody, UpstreamCall, UpstreamCallError,
+    Fallback, OutstandingGuard, PreparedRequest, Resend, UpstreamBody, UpstreamCall, UpstreamCallError,
     UpstreamPools, UpstreamResponseError,
 };
 use ringway_route::Reason;
@@ -72,6 +72,8 @@ pub(crate) struct AttemptState<'a> {
     pub(crate) deadline: Option<&'a Deadline>,
     /// The fallback, and the time that the attempt has left. Asked if the pool has no connection at hand.
     pub(crate) wait_terms: &'a dyn Fn() -> (Fallback, Duration),
+    /// Whether the request may take a connection that its backend may be about to close.
+    pub(crate) resend: Resend,
     /// [`AdmittedAttempt::window`](ringway_dispatch::AdmittedAttempt::window).
     pub(crate) window: Option<&'a Semaphore>,
     /// At least a part of the request was, or may have been, sent.
@@ -102,8 +104,10 @@ pub(crate) fn forward(
             Some(Err(window)) => out_of_line(window.acquire()).await.ok(),
             None => None,
         };
-        let wait = |(fallback, time_left)| attempt.connections.lease(&attempt.node.pool, fallback, time_left);
-        let lease = match attempt.connections.pooled(&attempt.node.pool) {
+        let wait = |(fallback, time_left)| {
+            attempt.connections.lease(&attempt.node.pool, fallback, time_left, attempt.resend)
+        };
+        let lease = match attempt.connections.pooled(&attempt.node.pool, attempt.resend) {
             Some(lease) => lease,
             None => out_of_line(wait((attempt.wait_terms)())).await.map_err(AttemptFailure::NotSent)?,
         };

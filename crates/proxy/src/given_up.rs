@@ -1,8 +1,8 @@
 //! A backend may go on with a request that the proxy has given up. The request then keeps its place in a `queue`, and a
 //! write keeps its row from moving.
 //!
-//! A backend that has the whole request is not told, because many close the connection and work on. A place alone keeps no
-//! incomplete request: its connection is reset, because some backends take an orderly end for the end of the body.
+//! A backend that has the whole request is not told, because many close the connection and work on. An incomplete
+//! request keeps nothing: its connection is reset, because some backends take an orderly end for the end of the body.
 
 use std::pin::pin;
 
@@ -15,16 +15,14 @@ use crate::table::keep_open;
 
 /// [`UpstreamCall::head`] for such a request. Returns the call with its result.
 ///
-/// If this future is dropped, or the client's body breaks off, a task waits for the backend.
+/// If this future is dropped, a task waits for the backend.
 pub(crate) async fn watched_head(
     call: UpstreamCall,
     attempt: &AttemptState<'_>,
 ) -> Result<(UpstreamCall, Result<UpstreamResponseHead, UpstreamCallError>), UpstreamCallError> {
     let mut watched = WatchedCall { call: None, attempt };
-    match watched.call.insert(call).head(&attempt.sent).await {
-        Err(error @ UpstreamCallError::RequestBody) => Err(error),
-        head => watched.call.take().map(|call| (call, head)).ok_or(UpstreamCallError::NoResponse),
-    }
+    let head = watched.call.insert(call).head(&attempt.sent).await;
+    watched.call.take().map(|call| (call, head)).ok_or(UpstreamCallError::NoResponse)
 }
 
 /// A request on its connection, until it has a result.
@@ -35,8 +33,8 @@ struct WatchedCall<'a> {
 
 impl Drop for WatchedCall<'_> {
     fn drop(&mut self) {
-        let AttemptState { placed, open_write, sent, .. } = self.attempt;
-        let Some(call) = self.call.take().filter(|_| sent.get()) else { return };
+        let AttemptState { placed, open_write, .. } = self.attempt;
+        let Some(call) = self.call.take().filter(UpstreamCall::is_sent) else { return };
         // A backend that has lost the request must not keep the place for good.
         let until = placed.map_or_else(Instant::now, |it| it.progress.attempt_started + it.limits.attempt);
         let place = placed.filter(|_| Instant::now() < until).and_then(|request| request.place.take());
@@ -48,7 +46,7 @@ impl Drop for WatchedCall<'_> {
                     answer.await;
                 }
             });
-        } else if place.is_some() && call.is_sent() && Handle::try_current().is_ok() {
+        } else if place.is_some() && Handle::try_current().is_ok() {
             tokio::task::spawn_local(async move {
                 let _ = timeout_at(until, call.wait_for_answer()).await;
                 drop(place);

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use http::{HeaderValue, Response, StatusCode, header};
 use ringway_dispatch::{FailedRequest, Node, Pool, PreferredServer, RequestProgress};
-use ringway_http::body::{Body, UnparsedHead};
-use ringway_http::upstream::{StreamError, TunnelTerms, UpstreamBody, UpstreamResponseError};
+use ringway_http::body::{Body, UnparsedHead, UploadContinues};
+use ringway_http::upstream::{StreamError, TunnelTerms, UploadTerms, UpstreamBody, UpstreamResponseError};
 use ringway_http::{clock, fields};
 use ringway_route::Reason;
 use ringway_route::reason::advice::{REMOVED_ROW, WRONG_PLACE};
@@ -70,6 +70,18 @@ fn keep_place(exchange: &mut Exchange<'_>, response: &mut Response<Body>) {
     }
 }
 
+/// Lets the backend have the rest of a request that it has responded to. Until then, the request keeps its place in a `queue`,
+/// and its row does not move.
+#[cold]
+fn continue_upload(exchange: &mut Exchange<'_>, response: &mut Response<UpstreamBody>) {
+    exchange.request_body.stop_buffering();
+    let open_request = exchange.facts.open_request.as_ref().map(OpenRequest::abandon);
+    let guard = Box::new((open_request, exchange.routed.place.take()));
+    let pause_max = exchange.limits.node_idle.unwrap_or(exchange.limits.time.attempt);
+    response.body_mut().continue_upload(UploadTerms { pause_max, guard });
+    response.extensions_mut().insert(UploadContinues);
+}
+
 /// When a tunnel ends besides by its two sides.
 struct TunnelEnds<'a> {
     pool: &'a Pool,
@@ -108,6 +120,10 @@ impl RouterCore {
             None => None,
         };
         let ends_with_status = exchange.ends_with_status(&node_response);
+        // A gRPC call ends with its status.
+        if node_response.body().is_uploading() && exchange.facts.call.is_none() {
+            continue_upload(exchange, &mut node_response);
+        }
         // The backend has finished, however slowly the client reads.
         exchange.routed.place.get_mut().take_if(|_| node_response.body().has_arrived());
         let may_be_long =
@@ -115,7 +131,10 @@ impl RouterCore {
         if exchange.routed.progress.is_outcome_unknown() {
             self.dispatcher.metrics.unknown_outcome(UnknownOutcome::Resolved);
         }
-        node_response.body_mut().set_silence_max(exchange.limits.node_idle);
+        match exchange.limits.client_idle {
+            Some(pause_max) => node_response.body_mut().set_pause_max_of_both(pause_max),
+            None => node_response.body_mut().set_silence_max(exchange.limits.node_idle),
+        }
         let is_failure = node_response.status().is_server_error();
         if is_failure || node_response.status() == StatusCode::MISDIRECTED_REQUEST {
             self.note_example(exchange, node_response.status());

@@ -13,7 +13,7 @@ use ringway_dispatch::{
     record_failure, record_open_answer, within_limits,
 };
 use ringway_http::body::ClientState;
-use ringway_http::upstream::{Fallback, LOSS_DELAY, UpstreamBody};
+use ringway_http::upstream::{Fallback, LOSS_DELAY, Resend, UpstreamBody};
 use ringway_http::{clock, interim};
 use ringway_route::{AttemptOutcome, Reason};
 use tokio::time::{Instant, Sleep};
@@ -24,6 +24,9 @@ use crate::headers::{RINGWAY_EPOCH, RINGWAY_OUTCOME};
 use crate::limits::UNLIMITED;
 use crate::router_core::RouterCore;
 use crate::{ReadConsistency, former_owner, headers, table};
+
+/// The default of `upstream.head_timeout`.
+const PATIENT_ATTEMPT_MIN: Duration = Duration::from_secs(15);
 
 /// Why a request is sent.
 #[derive(Clone, Copy)]
@@ -74,6 +77,7 @@ pub(crate) fn send(
                     .filter(|it| it.pool.has_queue && matches!(purpose, Purpose::Attempt)),
                 deadline: shared.deadline(),
                 wait_terms: &move || wait_terms(core, shared, purpose),
+                resend: resend(shared, target),
                 window: admitted.as_ref().and_then(|admitted| admitted.window),
                 sent: Cell::new(false),
                 response_fault: &shared.facts.response_fault,
@@ -129,6 +133,18 @@ fn wait_terms(core: &RouterCore, exchange: &Exchange<'_>, purpose: Purpose<'_>) 
     (fallback, request.time_left().min(request.attempt_limit))
 }
 
+/// [`AttemptState::resend`].
+#[inline]
+fn resend(exchange: &Exchange<'_>, target: &AttemptTarget) -> Resend {
+    let is_repeatable = exchange.is_idempotent() && exchange.routed.resends == 0;
+    // A storage node announces each close.
+    if target.claimed || (is_repeatable && !exchange.request_body.may_exceed_buffer()) {
+        Resend::Possible
+    } else {
+        Resend::Impossible
+    }
+}
+
 /// What [`send`] watches while it waits.
 struct Sending<'a> {
     core: &'a RouterCore,
@@ -181,7 +197,7 @@ impl<'a> Sending<'a> {
     /// so its write is sent if it has not waited. A dial without a lost packet is no wait.
     fn check_client(&self, client: ClientState) -> Result<(), AttemptFailure> {
         let progress = &self.exchange.routed.progress;
-        let age = || self.exchange.client_delay_until().unwrap_or(progress.started).elapsed();
+        let age = || self.exchange.request_body.client_delay_until().unwrap_or(progress.started).elapsed();
         match (client, self.purpose) {
             (ClientState::Open, _) | (_, Purpose::Derived(_)) => Ok(()),
             (ClientState::HalfClosed, _) if !progress.has_waited && !self.is_queued && age() < LOSS_DELAY => {
@@ -195,7 +211,7 @@ impl<'a> Sending<'a> {
     fn check_backend_and_time(&mut self) -> Result<(), AttemptFailure> {
         let request = &self.exchange.routed;
         self.unsent_at = Some(clock::now());
-        request.extend_deadline(self.exchange.client_delay_until());
+        request.extend_deadline(self.exchange.request_body.client_delay_until());
         match request.pool.has_withdrawn(self.node) {
             true => Err(NotSent(Reason::NoLiveOwner)),
             false if request.time_left().is_zero() => Err(Blameless(Reason::Deadline)),
@@ -305,6 +321,22 @@ impl Upload for &Exchange<'_> {
     }
 
     fn client_delay_until(&self) -> Option<Instant> {
-        self.request_body.client_delay_until()
+        let moved_at = self.request_body.client_delay_until()?;
+        // A storage node reads at once. A limit below the default says that the operator wants quick failures.
+        if !self.routed.pool.is_plain || self.routed.limits.attempt < PATIENT_ATTEMPT_MIN {
+            return Some(moved_at);
+        }
+        Some(moved_at + backend_reading_time(self.request_body.taken_bytes()))
     }
+}
+
+/// The time that a backend gets to read an upload from its kernel, before its time to respond begins. The kernel may hold
+/// megabytes, and nothing shows how fast they are read.
+fn backend_reading_time(sent_bytes: u64) -> Duration {
+    /// Both kernels may take this much although the backend reads nothing.
+    const UNREAD_BYTES: u64 = 512 << 10;
+    const BYTES_PER_MILLISECOND: u64 = 100;
+    /// With the default timeout, a request then has the 60 s of nginx.
+    const TIME_MAX: Duration = Duration::from_secs(45);
+    Duration::from_millis(sent_bytes.saturating_sub(UNREAD_BYTES) / BYTES_PER_MILLISECOND).min(TIME_MAX)
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use thiserror::Error;
+use tokio::time::Instant;
 
 use crate::body::idle::BodyIdleTimer;
 use crate::body::{BoxError, SplicedBytes};
@@ -34,6 +35,12 @@ pub(crate) trait BodySource {
     fn awaits_continue(&self, request: u64) -> bool;
     /// The reader was dropped: the rest of the body is unwanted.
     fn abandon(&self, request: u64);
+    /// When the request's body or its response last moved.
+    fn active_at(&self, _request: u64) -> Option<Instant> {
+        None
+    }
+    /// Records that the backend has taken a part of a long piece of the body.
+    fn record_progress(&self) {}
     /// Counts a body whose client sent nothing for too long.
     fn count_stall(&self);
     /// The state of the connection. With HTTP/2, the request of a client that has left is dropped instead.
@@ -106,7 +113,7 @@ impl ClientBody {
                 !matches!(frame, Some(Ok(_))) || self.source.remaining_size(self.request).is_none();
             return Poll::Ready(frame);
         }
-        let idle = ready!(self.pause.poll_expired(cx));
+        let idle = ready!(self.pause.poll_expired_after(cx, || self.source.active_at(self.request)));
         self.source.count_stall();
         Poll::Ready(Some(Err(idle.into())))
     }
@@ -117,6 +124,11 @@ impl ClientBody {
         self.pause.end();
         self.has_ended = self.source.remaining_size(self.request).is_none();
         Some(spliced)
+    }
+
+    /// [`BodySource::record_progress`].
+    pub(crate) fn record_progress(&self) {
+        self.source.record_progress();
     }
 
     /// [`BodySource::prepare_long_read`].

@@ -55,13 +55,24 @@ impl BodyIdleTimer {
 
     /// Call this while no byte moves. Ready when the pause has reached the limit.
     pub fn poll_expired(&mut self, cx: &mut Context<'_>) -> Poll<BodyIdle> {
+        self.poll_expired_after(cx, || None)
+    }
+
+    /// [`Self::poll_expired`] for one direction of an exchange. A peer may finish the other direction first, so the pause
+    /// begins no earlier than `active_at`, the last movement there. It is called only when the timer fires.
+    pub fn poll_expired_after(
+        &mut self,
+        cx: &mut Context<'_>,
+        active_at: impl Fn() -> Option<Instant>,
+    ) -> Poll<BodyIdle> {
         if self.limit >= UNLIMITED {
             return Poll::Pending;
         }
-        let due = *self.since.get_or_insert_with(Instant::now) + self.limit;
-        let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(due)));
+        let since = *self.since.get_or_insert_with(Instant::now);
+        let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(since + self.limit)));
         loop {
             ready!(timer.as_mut().poll(cx));
+            let due = active_at().map_or(since, |active_at| active_at.max(since)) + self.limit;
             if timer.deadline() >= due {
                 return Poll::Ready(BodyIdle { limit: self.limit });
             }

@@ -26,6 +26,9 @@ const BUFFERED_FRAMES_MAX: usize = 1_024;
 /// body may consist of a thousand such frames.
 const COPIED_FRAME_BYTES_MAX: usize = 4 << 10;
 
+/// A body above this size may not fit into a socket's buffer, so its writes follow the backend's reads.
+pub(crate) const LONG_BODY_BYTES: u64 = 64 << 10;
+
 /// The body of one request, for all its attempts.
 ///
 /// Each attempt sends an [`AttemptBody`] from [`ReplayableBody::start_attempt`]. It first sends the buffered frames and
@@ -60,6 +63,8 @@ struct ReplayableBodyState {
     progress: Option<Instant>,
     /// The last read from the client found no data, and the body is not complete.
     awaits_client: bool,
+    /// Number of bytes that were taken from the client.
+    taken_bytes: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,6 +113,7 @@ impl ReplayableBody {
             is_buffer_sent: false,
             progress: None,
             awaits_client: false,
+            taken_bytes: 0,
         };
         Self { shared: Some(Rc::new(RefCell::new(shared))) }
     }
@@ -252,8 +258,19 @@ impl ReplayableBody {
     /// While a node accepts no data, the request does not wait for the client.
     #[must_use]
     pub fn client_delay_until(&self) -> Option<Instant> {
-        let shared = self.shared.as_ref()?.borrow();
-        if shared.awaits_client { Some(Instant::now()) } else { shared.progress }
+        self.shared.as_ref()?.borrow().client_delay_until()
+    }
+
+    /// Number of bytes that were taken from the client.
+    #[must_use]
+    pub fn taken_bytes(&self) -> u64 {
+        self.shared.as_ref().map_or(0, |shared| shared.borrow().taken_bytes)
+    }
+
+    /// When the body last moved. `None` for a small body that was complete at its first read.
+    #[must_use]
+    pub fn moved_at(&self) -> Option<Instant> {
+        self.shared.as_ref()?.borrow().progress
     }
 
     /// The length of the body, as far as it is known.
@@ -298,6 +315,14 @@ impl ReplayableBodyState {
         self.stage == ClientBodyStage::Flowing && self.buffered.is_empty() && self.source.awaits_continue()
     }
 
+    fn client_delay_until(&self) -> Option<Instant> {
+        if self.awaits_client { Some(Instant::now()) } else { self.progress }
+    }
+
+    fn is_long(&self) -> bool {
+        self.is_start_dropped || self.size.lower().max(self.buffered_bytes as u64) > LONG_BODY_BYTES
+    }
+
     fn has_capacity(&self) -> bool {
         self.buffered.len() < BUFFERED_FRAMES_MAX
     }
@@ -327,6 +352,7 @@ impl ReplayableBodyState {
         }
         match &polled {
             Some(Ok(frame)) => {
+                self.taken_bytes += frame.data_ref().map_or(0, |data| data.len() as u64);
                 if let Some(data) = frame.data_ref().filter(|_| buffering != FrameBuffering::Never) {
                     self.buffer(data, buffering);
                 } else if let Some(trailers) = frame.trailers_ref() {
@@ -453,6 +479,7 @@ impl AttemptBody {
             }
         }
         let spliced = client.splice(bytes_min, cx)?;
+        shared.taken_bytes += spliced.len();
         if client.is_end_stream() {
             shared.stage = ClientBodyStage::Ended;
         }
@@ -461,16 +488,31 @@ impl AttemptBody {
         Some(spliced)
     }
 
-    /// Records that the node has taken a part of a long piece. A slow node would otherwise look like a stalled one.
+    /// Records that the backend has taken a part of a long body. A slow backend would otherwise look like a stalled one.
     pub(crate) fn record_progress(&self) {
-        if let Some(mut shared) = self
-            .shared
-            .as_ref()
-            .map(|it| it.borrow_mut())
-            .filter(|it| it.is_start_dropped || it.reservation.is_some())
-        {
+        let Some(shared) = &self.shared else { return };
+        let shared = &mut *shared.borrow_mut();
+        if shared.is_long() {
             shared.progress = Some(Instant::now());
+            if let Some(client) = shared.source.as_client_mut() {
+                client.record_progress();
+            }
         }
+    }
+
+    /// Whether the request has no body.
+    pub(crate) fn is_absent(&self) -> bool {
+        self.shared.is_none()
+    }
+
+    /// Whether the body is known to exceed [`LONG_BODY_BYTES`], or cannot be sent again.
+    pub(crate) fn is_long(&self) -> bool {
+        self.shared.as_ref().is_some_and(|shared| shared.borrow().is_long())
+    }
+
+    /// [`ReplayableBody::client_delay_until`].
+    pub(crate) fn client_delay_until(&self) -> Option<Instant> {
+        self.shared.as_ref()?.borrow().client_delay_until()
     }
 
     /// Whether the client waits for `100 Continue` and the body was not read yet.

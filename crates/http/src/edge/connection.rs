@@ -315,7 +315,7 @@ fn drive<S>(
                 .filter(|(_, end)| finish_reason.is_none() || *end != ConnectionEnd::IdleTimeout);
             // A request may have crossed the notice of an idle timeout. It is served to its end.
             let idle_since =
-                idle_timeout_at.and_then(|at| Some(clock.after_reading(at.max(clock.idle_since()?))));
+                idle_timeout_at.and_then(|at| Some(clock.idle_start(at.max(clock.idle_since()?))));
             let due =
                 sooner(due, idle_since.map(|since| (since + limits.shortest(), ConnectionEnd::IdleTimeout)));
             if let Some((at, _)) = due

@@ -5,12 +5,13 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body::{Frame, SizeHint};
+use http_body::{Body as _, Frame, SizeHint};
+use tokio::time::Instant;
 
 use super::connection::InFlightCount;
 use super::timing::RequestTicket;
 use crate::body::idle::BodyIdleTimer;
-use crate::body::{Body, BoxError, UnparsedHead};
+use crate::body::{Body, BoxError, ClientPause, UnparsedHead};
 use crate::counters::{self, BodyStall};
 
 /// Maximum number of bytes of an unwanted request body that are read and dropped to keep its connection usable.
@@ -18,6 +19,8 @@ pub(super) const LEFTOVER_BYTES_MAX: u64 = 64 << 10;
 /// Maximum time for the rest of an unwanted request body. An HTTP/1.1 response waits for it. An HTTP/2 stream is
 /// reset this long after its response.
 pub(super) const LEFTOVER_TIME: Duration = Duration::from_secs(1);
+/// The longest pause of a stream with [`ClientPause::Buffering`].
+const BUFFERING_TIME_MAX: Duration = Duration::from_secs(3_600);
 
 /// The body of a response on its way to the client. The request counts as in flight until this is dropped.
 pub(crate) struct ResponseBody {
@@ -51,9 +54,42 @@ impl ResponseBody {
         &mut self.body
     }
 
-    /// Longest pause of the client.
-    pub(super) fn unread_max(&self) -> Duration {
-        self.body.unread_max().unwrap_or(self.client_pause_max)
+    /// Lets the connection wait for the client as long as this response does. Returns that time.
+    pub(super) fn allow_client_pause(&self) -> Duration {
+        let Some(pause) = self.body.client_pause() else { return self.client_pause_max };
+        self.ticket.clock().allow_client_pause(pause, self.client_pause_max);
+        match pause {
+            ClientPause::Limit(limit) => limit,
+            ClientPause::Buffering => BUFFERING_TIME_MAX,
+        }
+    }
+
+    /// Keeps the connection from counting as idle after the end of this response.
+    pub(super) fn keep_connection_busy(&self) -> RequestTicket {
+        self.ticket.clock().begin_request()
+    }
+
+    /// The next frame. `active_at`: when the request's body last moved.
+    pub(super) fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+        active_at: impl Fn() -> Option<Instant>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) {
+            self.pause.end();
+            return Poll::Ready(frame);
+        }
+        let idle = ready!(self.pause.poll_expired_after(cx, active_at));
+        counters::count(&self.in_flight.counters.body_stalls, BodyStall::Response);
+        Poll::Ready(Some(Err(idle.into())))
+    }
+
+    pub(super) fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    pub(super) fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
     }
 }
 
@@ -63,31 +99,4 @@ pub(super) struct AnsweredRequest {
     _body: Body,
     /// Keeps the connection from counting as idle.
     _ticket: RequestTicket,
-}
-
-impl http_body::Body for ResponseBody {
-    type Data = Bytes;
-    type Error = BoxError;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let this = &mut *self;
-        if let Poll::Ready(frame) = Pin::new(&mut this.body).poll_frame(cx) {
-            this.pause.end();
-            return Poll::Ready(frame);
-        }
-        let idle = ready!(this.pause.poll_expired(cx));
-        counters::count(&this.in_flight.counters.body_stalls, BodyStall::Response);
-        Poll::Ready(Some(Err(idle.into())))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
 }

@@ -3,22 +3,37 @@
 //! An event only stores *since when* the connection waits. Each connection has one timer. When the timer fires, the
 //! connection computes which deadline is due. The timer is moved to an earlier time only when an earlier deadline
 //! appears. So a request costs two clock readings and almost never touches the timer.
+//!
+//! A written byte is not delivered yet. Two kernels hold it on its way:
+//!
+//! - This kernel holds little ([`ConnectionClock::limit_unsent_bytes`]), so a write succeeds soon after the client reads.
+//! - The client and its kernel may hold megabytes, and nothing shows how fast they are read
+//!   ([`ConnectionClock::allow_reading`]). A client that has taken a burst pauses meanwhile. Over HTTP/2, pings and the end
+//!   of the connection wait behind those bytes.
 
 use std::cell::Cell;
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
+use ringway_net::edge::Transport;
 use tokio::time::Instant;
 
 use super::options::EdgeOptions;
+use crate::body::ClientPause;
 use crate::clock;
 use crate::counters::ConnectionEnd;
 
 /// Time that a slow reader gets for each byte, which is 8 kB/s.
 const READING_TIME_PER_BYTE: Duration = Duration::from_micros(125);
 /// Most time that a slow reader gets for the bytes in the kernels of both sides. A dead client is noticed this much later.
-pub(crate) const READING_TIME_MAX: Duration = Duration::from_secs(300);
+const READING_TIME_MAX: Duration = Duration::from_secs(300);
+/// The time for the 512 KiB that both kernels may take although the client reads nothing.
+const UNREAD_BYTES_TIME: Duration = READING_TIME_PER_BYTE.saturating_mul(512 << 10);
+/// Most time that a burst adds to the limit for a pause. `curl --limit-rate` reads for up to 100 s in advance.
+const BURST_TIME_MAX: Duration = Duration::from_secs(90);
+/// A shorter limit for a pause than this, the default, says that the operator wants quick cuts. A burst adds nothing to it.
+const PATIENT_LIMIT_MIN: Duration = Duration::from_secs(30);
 
 /// How long each kind of waiting may last.
 #[derive(Debug, Clone, Copy)]
@@ -60,8 +75,13 @@ pub(crate) struct ConnectionClock {
     write_blocked_since: Cell<Option<Instant>>,
     /// Bytes have arrived since the last [`ConnectionClock::take_received`].
     has_received: Cell<bool>,
+    has_unsent_limit: Cell<bool>,
     /// When a slow reader has read all that was sent. `None` if the client gets no time for that.
     read_by: Cell<Option<Instant>>,
+    /// When a long body last moved, in either direction.
+    active_at: Cell<Option<Instant>>,
+    /// The longest pause that a current response allows its client.
+    client_pause: Cell<Option<ClientPause>>,
 }
 
 impl ConnectionClock {
@@ -74,12 +94,18 @@ impl ConnectionClock {
             wait_state: Cell::new(if http2 { WaitState::Idle(now) } else { WaitState::Head(now) }),
             write_blocked_since: Cell::new(None),
             has_received: Cell::new(false),
+            has_unsent_limit: Cell::new(false),
             read_by: Cell::new(None),
+            active_at: Cell::new(None),
+            client_pause: Cell::new(None),
         })
     }
 
     /// Call this when a request's head is complete. The request is in flight until the guard is dropped.
     pub(crate) fn begin_request(self: &Rc<Self>) -> RequestTicket {
+        if self.in_flight.get() == 0 && !self.is_write_blocked() {
+            self.client_pause.set(None);
+        }
         self.in_flight.set(self.in_flight.get() + 1);
         self.wait_state.set(WaitState::Busy);
         RequestTicket { clock: Rc::clone(self) }
@@ -105,22 +131,94 @@ impl ConnectionClock {
     pub(crate) fn next_timeout(&self, limits: &ConnectionTimeouts) -> Option<(Instant, ConnectionEnd)> {
         let request = match self.wait_state.get() {
             WaitState::Idle(since) => {
-                Some((self.after_reading(since) + limits.idle, ConnectionEnd::IdleTimeout))
+                Some((self.idle_start(since) + limits.idle, ConnectionEnd::IdleTimeout))
             }
             WaitState::Head(since) => Some((since + limits.head, ConnectionEnd::HeaderTimeout)),
             WaitState::Busy => None,
         };
-        let write = self
-            .write_blocked_since
-            .get()
-            .map(|since| (self.after_reading(since) + limits.body, ConnectionEnd::WriteTimeout));
+        let write = self.write_blocked_since.get();
+        let write = write.map(|since| (self.write_deadline(since, limits), ConnectionEnd::WriteTimeout));
         sooner(request, write)
     }
 
-    /// Gives the client time to read these bytes. Until then, it may be silent and take no more.
+    /// A client that sends its request is alive, although it may read only afterwards.
+    #[cold]
+    fn write_deadline(&self, blocked_since: Instant, limits: &ConnectionTimeouts) -> Instant {
+        let since = self.active_at().map_or(blocked_since, |active_at| active_at.max(blocked_since));
+        match self.client_pause.get() {
+            None => self.after_burst(since, limits.body) + limits.body,
+            Some(ClientPause::Limit(limit)) => self.after_burst(since, limit) + limit,
+            Some(ClientPause::Buffering) => self.after_reading(since) + limits.body,
+        }
+    }
+
+    /// From when a pause with this limit counts. A client that has taken a burst first gets time to consume it.
+    pub(crate) fn after_burst(&self, paused_at: Instant, limit: Duration) -> Instant {
+        let Some(read_by) = self.read_by.get() else { return paused_at };
+        if limit < PATIENT_LIMIT_MIN {
+            return paused_at;
+        }
+        let reading_time = read_by.saturating_duration_since(paused_at);
+        paused_at + reading_time.saturating_sub(UNREAD_BYTES_TIME).min(BURST_TIME_MAX)
+    }
+
+    /// Sets the pause that the only response of an HTTP/1.1 connection allows.
+    #[inline]
+    pub(crate) fn set_client_pause(&self, pause: Option<ClientPause>) {
+        self.client_pause.set(pause);
+    }
+
+    /// Allows the pause of one response of an HTTP/2 connection. It never shortens the pause of another one.
+    #[cold]
+    pub(crate) fn allow_client_pause(&self, pause: ClientPause, listener_limit: Duration) {
+        let length = |pause| match pause {
+            None => listener_limit,
+            Some(ClientPause::Limit(limit)) => limit,
+            Some(ClientPause::Buffering) => READING_TIME_MAX + listener_limit,
+        };
+        if length(Some(pause)) > length(self.client_pause.get()) {
+            self.client_pause.set(Some(pause));
+        }
+    }
+
+    /// How long a route lets the client leave its socket unread.
+    pub(crate) fn allowed_pause(&self) -> Duration {
+        if let Some(ClientPause::Limit(limit)) = self.client_pause.get() { limit } else { Duration::ZERO }
+    }
+
+    pub(crate) fn is_write_blocked(&self) -> bool {
+        self.write_blocked_since.get().is_some()
+    }
+
+    /// Makes the connection's writes follow the client's reads. *Cost*: one system call for each connection.
+    #[inline]
+    pub(crate) fn limit_unsent_bytes(&self, stream: &impl Transport) {
+        if !self.has_unsent_limit.replace(true) {
+            stream.limit_unsent_bytes();
+        }
+    }
+
+    /// Records that a body has moved.
+    pub(crate) fn record_activity(&self) {
+        self.active_at.set(Some(clock::now()));
+    }
+
+    pub(crate) fn active_at(&self) -> Option<Instant> {
+        self.active_at.get()
+    }
+
+    /// Gives the client time to read these bytes of a body. Until then, it may be silent.
     pub(crate) fn allow_reading(&self, bytes: usize) {
-        let (now, time) = (clock::now(), READING_TIME_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX));
+        let now = clock::now();
+        let time = READING_TIME_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
         self.read_by.set(Some((self.after_reading(now) + time).min(now + READING_TIME_MAX)));
+        self.active_at.set(Some(now));
+    }
+
+    /// From when a connection without requests counts as idle. An HTTP/1.1 client gets its bytes after a close, too.
+    #[inline(always)]
+    pub(crate) fn idle_start(&self, since: Instant) -> Instant {
+        if self.http2 { self.after_reading(since) } else { since }
     }
 
     /// This time, or the end of the client's time for reading if that is later.
@@ -166,6 +264,12 @@ pub(crate) struct RequestTicket {
     clock: Rc<ConnectionClock>,
 }
 
+impl RequestTicket {
+    pub(crate) fn clock(&self) -> &Rc<ConnectionClock> {
+        &self.clock
+    }
+}
+
 impl Drop for RequestTicket {
     fn drop(&mut self) {
         let clock = &self.clock;
@@ -204,6 +308,21 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn only_a_burst_beyond_the_kernels_buffers_lengthens_a_pause_and_only_under_a_patient_limit() {
+        for (bytes, limit, expected) in
+            [(500_000, 30, 30), (800_000, 30, 64), (9_000_000, 30, 120), (9_000_000, 29, 29)]
+        {
+            let clock = ConnectionClock::new(false);
+            clock.request_begun();
+            clock.allow_reading(bytes);
+            clock.record_write::<()>(&Poll::Pending);
+            let limits = ConnectionTimeouts { body: Duration::from_secs(limit), ..LIMITS };
+            let (deadline, _) = clock.next_timeout(&limits).unwrap();
+            assert_eq!((deadline - Instant::now()).as_secs(), expected, "{bytes} bytes");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn http2_pings_do_not_start_the_header_timeout() {
         let clock = ConnectionClock::new(true);
         clock.bytes_read();
@@ -218,6 +337,9 @@ mod tests {
         clock.record_write::<()>(&Poll::Pending);
         assert_eq!(clock.next_timeout(&LIMITS), Some((since + LIMITS.body, ConnectionEnd::WriteTimeout)));
         clock.allow_reading(80_000);
+        assert_eq!(clock.next_timeout(&LIMITS).unwrap().0, since + LIMITS.body);
+        clock.allow_client_pause(ClientPause::Buffering, LIMITS.body);
+        clock.allow_client_pause(ClientPause::Limit(Duration::from_secs(1)), LIMITS.body);
         assert_eq!(clock.next_timeout(&LIMITS).unwrap().0, since + LIMITS.body + Duration::from_secs(10));
         clock.record_write(&Poll::Ready(()));
         assert_eq!(clock.next_timeout(&LIMITS), None);

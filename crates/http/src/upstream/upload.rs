@@ -62,8 +62,10 @@ enum UploadStage {
     /// The body is complete, but not everything is sent.
     Flushing,
     Done,
-    /// No more is sent: the connection broke, or the node responded without `100 Continue`.
+    /// The connection has broken after it took some bytes.
     Failed,
+    /// [`UploadError::Body`]. Each further poll reports it again.
+    BodyFailed,
 }
 
 /// Why a request was not sent whole.
@@ -81,9 +83,16 @@ pub(super) trait UploadTarget: AsyncWrite + Unpin {
     fn for_splice(&self) -> Option<&ConnectionLease> {
         None
     }
+
+    /// [`ConnectionLease::limit_unsent_bytes`].
+    fn prepare_long_body(&mut self) {}
 }
 
 impl UploadTarget for ConnectionLease {
+    fn prepare_long_body(&mut self) {
+        self.limit_unsent_bytes();
+    }
+
     fn for_splice(&self) -> Option<&Self> {
         self.takes_spliced().then_some(self)
     }
@@ -132,6 +141,15 @@ impl UpstreamUpload {
         self.stage == UploadStage::Done
     }
 
+    /// Whether more of the request is to be sent.
+    pub(super) fn is_under_way(&self) -> bool {
+        matches!(self.stage, UploadStage::AwaitsContinue | UploadStage::Flowing | UploadStage::Flushing)
+    }
+
+    pub(super) fn body(&self) -> &AttemptBody {
+        &self.body
+    }
+
     /// Handles the node's `100 Continue`. Returns whether the body waited for it.
     #[cold]
     pub(super) fn continue_body(&mut self) -> bool {
@@ -142,11 +160,10 @@ impl UpstreamUpload {
         waited
     }
 
-    /// Handles the response head. If the node never asked for the body, the body is not sent, and the client need not
-    /// send it either.
+    /// Handles the response head. The client gets no `100 Continue` after it, but may send its body all the same.
     pub(super) fn handle_response(&mut self) {
         if self.stage == UploadStage::AwaitsContinue {
-            self.stage = UploadStage::Failed;
+            self.stage = UploadStage::Flowing;
         }
     }
 
@@ -191,7 +208,13 @@ impl UpstreamUpload {
         loop {
             match self.stage {
                 UploadStage::Done | UploadStage::Failed => return Poll::Ready(Ok(())),
-                UploadStage::Flowing => self.fill(cx, connection.for_splice())?,
+                UploadStage::BodyFailed => return Poll::Ready(Err(UploadError::Body)),
+                UploadStage::Flowing => {
+                    if self.fill(cx, connection.for_splice()).is_err() {
+                        self.stage = UploadStage::BodyFailed;
+                        continue;
+                    }
+                }
                 UploadStage::AwaitsContinue | UploadStage::Flushing => {}
             }
             let is_empty = self.out.is_empty() && self.frame.is_empty() && self.spliced.is_empty();
@@ -237,6 +260,9 @@ impl UpstreamUpload {
         cx: &mut Context<'_>,
         connection: &mut W,
     ) -> Poll<io::Result<()>> {
+        if self.body.is_long() {
+            connection.prepare_long_body();
+        }
         if !self.spliced.is_empty()
             && let Some(connection) = connection.for_splice()
         {
@@ -259,9 +285,9 @@ impl UpstreamUpload {
         }
         let head = count.min(self.out.len());
         self.out.advance(head);
+        self.body.record_progress();
         if !self.frame.is_empty() {
             self.frame.advance(count - head);
-            self.body.record_progress();
             if self.frame.is_empty() && matches!(self.framing, BodyFraming::Chunked(_)) {
                 self.out.ensure();
                 self.out.put(CHUNK_END);

@@ -40,6 +40,9 @@ pub trait Transport: AsyncRead + AsyncWrite + Unpin + 'static {
     /// Makes the stream end if the client's machine has gone, if it supports that.
     fn watch_client(&self) {}
 
+    /// Makes writes follow the client's reads closely, if the stream has a large buffer. *Cost*: one system call.
+    fn limit_unsent_bytes(&self) {}
+
     /// What is known of the stream without a read, such as a close behind unread bytes.
     fn readiness(&self) -> Ready {
         Ready::EMPTY
@@ -84,6 +87,10 @@ impl Transport for ClientStream {
 
     fn watch_client(&self) {
         self.watch(PeerWatch::CLIENT);
+    }
+
+    fn limit_unsent_bytes(&self) {
+        Self::limit_unsent_bytes(self);
     }
 
     fn readiness(&self) -> Ready {

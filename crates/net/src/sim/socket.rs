@@ -39,6 +39,11 @@ impl Listener {
         with(|network| network.listeners.entry(self.0).or_default().backlog = backlog);
     }
 
+    /// [`Socket::set_receive_buffer`] for all later connections.
+    pub fn set_receive_buffer(&self, bytes: usize) {
+        with(|network| network.listeners.entry(self.0).or_default().receive_buffer_bytes = Some(bytes));
+    }
+
     /// Takes the oldest connection from the queue.
     pub async fn accept(&self) -> Socket {
         poll_fn(|cx| {
@@ -98,6 +103,16 @@ impl Socket {
     /// Sets whether dropping the socket resets the connection.
     pub fn set_zero_linger(&self, is_on: bool) {
         with(|network| network.endpoints[self.0].has_zero_linger = is_on);
+    }
+
+    /// Sets the size of the receive buffer, in place of [`super::NetworkOptions::buffer_bytes`].
+    pub fn set_receive_buffer(&self, bytes: usize) {
+        with(|network| network.endpoints[self.0].receive_buffer_bytes = bytes);
+    }
+
+    /// Sets `TCP_NOTSENT_LOWAT`.
+    pub(crate) fn limit_unsent_bytes(&self, bytes: usize) {
+        with(|network| network.endpoints[self.0].unsent_bytes_max = bytes);
     }
 
     /// Sets `TCP_USER_TIMEOUT`. Zero is the kernel's default.

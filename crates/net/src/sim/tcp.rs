@@ -1,6 +1,7 @@
 //! The model of the kernel: buffers, delivery, retransmission, FIN and reset.
 //!
-//! A segment stays in its sender's buffer until the peer has room for it. Acknowledgements take no time.
+//! A segment stays in its sender's buffer until the peer has room for it. Acknowledgements take no time. As on Linux, a
+//! full receiver opens its window late, and a full sender wakes its writer late.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hasher as _};
@@ -22,6 +23,9 @@ const RETRANSMISSION_TIME_MIN: Duration = Duration::from_millis(200);
 const RETRANSMISSION_TIME_MAX: Duration = Duration::from_secs(120);
 /// The time after which Linux gives up with the default of `tcp_retries2`.
 const LOSS_TIME_MAX: Duration = Duration::from_secs(924);
+
+/// A receiver that was full takes bytes again when this fraction of its buffer is free (`__tcp_select_window`).
+const WINDOW_UPDATE_DIVISOR: usize = 16;
 
 pub(super) type EndpointId = usize;
 type Observer = Box<dyn FnMut(Flow, SocketEvent<'_>)>;
@@ -53,6 +57,8 @@ pub(super) struct AcceptQueue {
     pub(super) backlog: usize,
     pub(super) connections: VecDeque<EndpointId>,
     pub(super) acceptor: Option<Waker>,
+    /// Replaces [`NetworkOptions::buffer_bytes`] for the receive buffers of these connections.
+    pub(super) receive_buffer_bytes: Option<usize>,
 }
 
 /// One end of a connection.
@@ -61,6 +67,9 @@ pub(super) struct Endpoint {
     pub(super) delay: Duration,
     pub(super) has_zero_linger: bool,
     pub(super) user_timeout: Option<Duration>,
+    pub(super) receive_buffer_bytes: usize,
+    /// `TCP_NOTSENT_LOWAT`. The model counts bytes on the wire as unsent, too.
+    pub(super) unsent_bytes_max: usize,
     /// `None` until the connect has succeeded.
     peer: Option<EndpointId>,
     pub(super) input: Input,
@@ -84,6 +93,8 @@ pub(super) struct Output {
     /// Each segment has its earliest time of arrival.
     segments: VecDeque<(Instant, Segment)>,
     bytes: usize,
+    /// A write has found no room. The runtime makes no further write before the writer's wakeup.
+    is_blocked: bool,
     pub(super) has_fin: bool,
     pub(super) writer: Option<Waker>,
     /// Since when the first segment is lost, or finds no room.
@@ -145,7 +156,10 @@ impl Network {
         }
         queue.connections.push_back(self.endpoints.len());
         wake(&mut queue.acceptor);
-        self.endpoints[id].peer = Some(self.add_endpoint(Flow { local: peer, peer: local }, delay, Some(id)));
+        let receive_buffer_bytes = queue.receive_buffer_bytes.unwrap_or(self.options.buffer_bytes);
+        let accepted = self.add_endpoint(Flow { local: peer, peer: local }, delay, Some(id));
+        self.endpoints[accepted].receive_buffer_bytes = receive_buffer_bytes;
+        self.endpoints[id].peer = Some(accepted);
         Some(Ok(()))
     }
 
@@ -187,13 +201,18 @@ impl Network {
             self.send(id, Segment::Data(Bytes::copy_from_slice(&bytes[..count])));
         }
         if count < bytes.len() {
+            self.endpoints[id].output.is_blocked = true;
             self.report(id, SocketEvent::Filled);
         }
         if count == 0 && !bytes.is_empty() { Err(ErrorKind::WouldBlock.into()) } else { Ok(count) }
     }
 
     pub(super) fn send_room(&self, id: EndpointId) -> usize {
-        self.options.buffer_bytes - self.endpoints[id].output.bytes
+        let Endpoint { unsent_bytes_max, output, .. } = &self.endpoints[id];
+        if output.is_blocked {
+            return 0;
+        }
+        self.options.buffer_bytes.min(*unsent_bytes_max).saturating_sub(output.bytes)
     }
 
     pub(super) fn shutdown(&mut self, id: EndpointId) -> io::Result<()> {
@@ -265,6 +284,8 @@ impl Network {
             delay,
             has_zero_linger: false,
             user_timeout: None,
+            receive_buffer_bytes: self.options.buffer_bytes,
+            unsent_bytes_max: usize::MAX,
             peer,
             input: Input::default(),
             output: Output::default(),
@@ -338,17 +359,24 @@ impl Network {
             self.report(peer, SocketEvent::PeerClosed);
             return true;
         };
-        let part = bytes.split_to(bytes.len().min(self.options.buffer_bytes - receiver.input.bytes.len()));
-        if part.is_empty() {
+        let room = receiver.receive_buffer_bytes.saturating_sub(receiver.input.bytes.len());
+        let was_full = sender.output.stalled_since.is_some();
+        if room == 0 || (was_full && room < receiver.receive_buffer_bytes / WINDOW_UPDATE_DIVISOR) {
             return false;
         }
+        let part = bytes.split_to(bytes.len().min(room));
         if bytes.is_empty() {
             sender.output.segments.pop_front();
         }
         sender.output.bytes -= part.len();
         receiver.input.bytes.extend_from_slice(&part);
         wake(&mut receiver.input.reader);
-        wake(&mut sender.output.writer);
+        // The conditions of `sk_stream_write_space`.
+        let queued = sender.output.bytes;
+        if queued + queued / 2 <= self.options.buffer_bytes && queued < sender.unsent_bytes_max / 2 {
+            sender.output.is_blocked = false;
+            wake(&mut sender.output.writer);
+        }
         if was_lost {
             self.report(id, SocketEvent::Retransmitted(&part));
         }

@@ -126,6 +126,24 @@ on_model_and_linux! {
     }
 }
 
+/// A socket with the default buffers of Linux takes megabytes.
+#[tokio::test]
+async fn limit_of_unsent_bytes_keeps_the_writer_close_to_its_reader() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let linux = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let mut writers = vec![Stream::Plain(linux)];
+    super::start(NetworkOptions { seed: 1, delay_max: Duration::ZERO, buffer_bytes: 4 << 20 }, |_, _| {});
+    let address = SocketAddr::from(([127, 0, 0, 1], 80));
+    let model = Listener::bind(address, 1);
+    model.set_receive_buffer(128 << 10);
+    writers.push(Stream::Sim(Socket::connect(address).await.unwrap()));
+    for mut writer in writers.into_iter().skip(usize::from(!cfg!(target_os = "linux"))) {
+        writer.limit_unsent_bytes();
+        let written = fill(&mut writer).await;
+        assert!((128 << 10..512 << 10).contains(&written), "{written} bytes");
+    }
+}
+
 /// Loopback loses no packet, so only the model runs this test.
 #[tokio::test(start_paused = true)]
 async fn lost_bytes_are_retransmitted_after_a_close_but_not_after_a_reset() {

@@ -31,6 +31,8 @@ const READ_BYTES_LONG: usize = 64 << 10;
 pub(super) struct UpstreamConnection {
     stream: NodeStream,
     count_guard: UpstreamConnectionCount,
+    /// [`ConnectionLease::limit_unsent_bytes`] has been called.
+    has_unsent_limit: bool,
 }
 
 /// Counts a connection as open until it is dropped.
@@ -81,7 +83,7 @@ impl UpstreamConnection {
     pub(super) fn new(stream: NodeStream, count_guard: UpstreamConnectionCount) -> Self {
         // Set in advance, so that it also holds when the process is killed.
         stream.reset();
-        Self { stream, count_guard }
+        Self { stream, count_guard, has_unsent_limit: false }
     }
 }
 
@@ -93,6 +95,11 @@ impl IdleConnection {
     /// The connection, lent to a request.
     pub(super) fn into_lease(mut self, reused: bool) -> ConnectionLease {
         ConnectionLease::new(self.connection.take().expect("it is lent once"), reused)
+    }
+
+    /// Whether the connection has been idle for this long.
+    pub(super) fn is_older_than(&self, time: Duration, now: Instant) -> bool {
+        now >= self.since + time
     }
 
     pub(super) fn is_fresh(&self, now: Instant, idle_timeout: Duration) -> bool {
@@ -236,6 +243,15 @@ impl ConnectionLease {
     pub fn leave_pool(&mut self) {
         self.connection.count_guard.leave_pool();
         self.watch_peer();
+        self.limit_unsent_bytes();
+    }
+
+    /// Makes writes follow the backend's reads closely. *Cost*: one system call for each connection.
+    pub fn limit_unsent_bytes(&mut self) {
+        if !self.connection.has_unsent_limit {
+            self.connection.has_unsent_limit = true;
+            self.connection.stream.limit_unsent_bytes();
+        }
     }
 
     /// Lets the kernel find a node that has vanished, for a connection whose silence no timeout limits.
@@ -274,10 +290,28 @@ impl ConnectionLease {
     /// Returns the connection to its pool, where it may stay idle for `idle_max`. Closes it if the pool is full or the
     /// node has left the map.
     #[inline]
-    pub fn release(mut self, idle_max: Duration) {
-        let Some(pool) = self.connection.count_guard.pool.upgrade() else { return self.settle() };
+    pub fn release(self, idle_max: Duration) {
+        if let Some((pool, connection)) = self.into_idle(idle_max) {
+            pool.put_back(connection);
+        }
+    }
+
+    /// [`Self::release`] after an error response. Many backends close the connection soon after one, without notice.
+    pub fn release_after_error(self, idle_max: Duration) {
+        if let Some((pool, connection)) = self.into_idle(idle_max) {
+            pool.put_back_after_error(connection);
+        }
+    }
+
+    /// `None` if the pool is gone.
+    #[inline(always)]
+    fn into_idle(mut self, idle_max: Duration) -> Option<(Rc<NodePool>, IdleConnection)> {
+        let Some(pool) = self.connection.count_guard.pool.upgrade() else {
+            self.settle();
+            return None;
+        };
         let connection = Some(self.connection);
-        pool.put_back(IdleConnection { connection, since: clock::now(), idle_max, is_unused: false });
+        Some((pool, IdleConnection { connection, since: clock::now(), idle_max, is_unused: false }))
     }
 
     #[inline]

@@ -17,4 +17,4 @@ mod stream;
 pub use all_workers::AllWorkers;
 pub use connection::{ConnectionLease, is_connection_timeout};
 pub use dial::{CONNECTS_PER_NODE_MAX, Fallback, LOSS_DELAY};
-pub use pool::{NodePool, OutstandingGuard, PoolLimits, SharedConnections, UpstreamPools};
+pub use pool::{NodePool, OutstandingGuard, PoolLimits, Resend, SharedConnections, UpstreamPools};

@@ -1,9 +1,11 @@
 //! One worker's pools of connections to the nodes, and their limits.
 
+mod after_error;
 mod dialing;
 
 use std::any::Any;
 use std::cell::{Cell, OnceCell, RefCell, RefMut};
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::{Rc, Weak};
@@ -20,6 +22,8 @@ use crate::tls::{NodeProtocol, NodeTls, TlsFault};
 use crate::upstream::AllWorkers;
 use crate::upstream::connection::{ConnectionLease, IdleConnection};
 use crate::upstream::dial::{DialState, Fallback};
+
+pub use after_error::Resend;
 
 /// After a search found no idle connection to close, the next search is at least this much later.
 const NO_IDLE_PAUSE: Duration = Duration::from_millis(10);
@@ -75,6 +79,8 @@ pub struct NodePool {
     tls_fault: Cell<Option<TlsFault>>,
     counters: Arc<NodeConnectionCounters>,
     idle: RefCell<Vec<IdleConnection>>,
+    /// The idle connections whose last response was an error, the oldest first.
+    idle_after_error: RefCell<VecDeque<IdleConnection>>,
     /// [`Self::is_multiplexed`].
     is_multiplexed: bool,
     /// [`Self::shared_connections`].
@@ -133,6 +139,7 @@ impl UpstreamPools {
             tls_fault: Cell::new(None),
             counters,
             idle: RefCell::default(),
+            idle_after_error: RefCell::default(),
             limits: self.limits,
             connections: Cell::new(0),
             all_connections: Rc::clone(&self.open_connections),
@@ -160,14 +167,25 @@ impl UpstreamPools {
     /// Closes connections that were idle for too long or that their nodes closed.
     pub fn sweep(&self, now: Instant) {
         let is_usable = |it: &mut IdleConnection| it.is_fresh(now, self.limits.idle_timeout) && it.is_quiet();
-        self.nodes().iter().for_each(|node| node.idle.borrow_mut().retain_mut(is_usable));
+        for node in self.nodes() {
+            node.idle.borrow_mut().retain_mut(is_usable);
+            node.idle_after_error.borrow_mut().retain_mut(is_usable);
+        }
     }
 
     /// The most recently used connection that is still usable. Closes the unusable ones that it finds on the way.
     ///
     /// *Cost*: no allocation and no system call.
     #[inline]
-    pub fn pooled(&self, node: &NodePool) -> Option<ConnectionLease> {
+    pub fn pooled(&self, node: &NodePool, resend: Resend) -> Option<ConnectionLease> {
+        if node.idle_after_error.borrow().is_empty() {
+            return self.pooled_after_success(node);
+        }
+        self.pooled_among_errors(node, resend)
+    }
+
+    #[inline]
+    fn pooled_after_success(&self, node: &NodePool) -> Option<ConnectionLease> {
         let mut pool = node.idle.borrow_mut();
         while let Some(mut idle) = pool.pop() {
             if idle.is_fresh(self.last_request.get(), self.limits.idle_timeout) && idle.is_quiet() {
@@ -186,15 +204,16 @@ impl UpstreamPools {
         node: &Rc<NodePool>,
         fallback: Fallback,
         time_left: Duration,
+        resend: Resend,
     ) -> Result<ConnectionLease, Reason> {
-        if let Some(lease) = self.pooled(node) {
+        if let Some(lease) = self.pooled(node, resend) {
             return Ok(lease);
         }
         node.dials.borrow_mut().respect_deadline(time_left);
         // A new connection is lent even if the node has closed it. Otherwise the dials would have no end.
         let dialed =
             || Some(node.idle.borrow_mut().extract_if(.., |it| it.is_unused).next()?.into_lease(false));
-        let returned = || if node.requests_without_dial() > 0 { self.pooled(node) } else { None };
+        let returned = || if node.requests_without_dial() > 0 { self.pooled(node, resend) } else { None };
         self.wait_for(node, fallback, || dialed().or_else(returned)).await
     }
 
@@ -246,6 +265,9 @@ impl UpstreamPools {
             let mut idle = node.idle.borrow_mut();
             let older = idle.len().div_ceil(2);
             idle.drain(..older);
+            let mut after_error = node.idle_after_error.borrow_mut();
+            let older = after_error.len().div_ceil(2);
+            after_error.drain(..older);
         }
         if self.open_connections.get() == open_connections {
             self.no_idle_until.set(now + NO_IDLE_PAUSE);
@@ -413,7 +435,7 @@ impl NodePool {
     #[inline(always)]
     pub(super) fn put_back(&self, connection: IdleConnection) {
         let mut idle = self.idle.borrow_mut();
-        if idle.len() < self.limits.idle_per_node_max {
+        if idle.len() + self.idle_after_error.borrow().len() < self.limits.idle_per_node_max {
             idle.push(connection);
             // A request that is woken in vain loses its place. Each earlier idle connection has woken one.
             if self.waiting_requests.get() > 0 && self.requests_without_dial() >= idle.len() {
@@ -431,8 +453,8 @@ impl NodePool {
     /// Closes the pooled connections after one of them lost its response: if the node's process died, all of them are
     /// dead. The retry then opens a new connection and learns whether the node is up.
     pub fn close_idle(&self) {
-        let distrusted = self.idle.take();
-        drop(distrusted);
+        drop(self.idle.take());
+        drop(self.idle_after_error.take());
     }
 
     /// Records that the node refused this router's certificate or requires one. With TLS 1.3 the alert arrives in place
@@ -467,7 +489,7 @@ impl NodePool {
 
     #[must_use]
     pub fn idle_count(&self) -> usize {
-        self.idle.borrow().len()
+        self.idle.borrow().len() + self.idle_after_error.borrow().len()
     }
 }
 

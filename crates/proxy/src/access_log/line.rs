@@ -11,7 +11,7 @@ use http::{Method, Response, StatusCode, Version, request};
 use http_body::{Body as _, Frame, SizeHint};
 use ringway_dispatch::RequestProgress;
 use ringway_dispatch::access_log::{AccessLogFormat, LineTimes, LogRecord, WorkerAccessLog};
-use ringway_http::body::{Body, BodyFollower, BoxError, SplicedBytes};
+use ringway_http::body::{Body, BodyFollower, BoxError, ClientPause, SplicedBytes};
 use ringway_http::http1::unparsed_head::FieldLines;
 use ringway_http::upstream::NodePool;
 use ringway_route::{PickReason, Reason};
@@ -291,8 +291,8 @@ impl BodyFollower for AccessLogLine {
         self.body.as_ref().and_then(Body::idle_max)
     }
 
-    fn unread_max(&self) -> Option<Duration> {
-        self.body.as_ref().and_then(Body::unread_max)
+    fn client_pause(&self) -> Option<ClientPause> {
+        self.body.as_ref().and_then(Body::client_pause)
     }
 
     fn poll_while_unread(&mut self, cx: &mut Context<'_>) {

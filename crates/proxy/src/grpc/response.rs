@@ -9,7 +9,7 @@ use http::{Response, StatusCode};
 use http_body::{Body as _, Frame, SizeHint};
 use ringway_http::body::idle::BodyIdleTimer;
 use ringway_http::body::replayable::ReplayableBody;
-use ringway_http::body::{Body, BodyFollower, BoxError};
+use ringway_http::body::{Body, BodyFollower, BoxError, ClientPause};
 use ringway_http::clock;
 use ringway_http::upstream::{StreamError, UpstreamBody};
 use ringway_route::Reason;
@@ -23,9 +23,6 @@ use crate::exchange::Exchange;
 use crate::limits::UNLIMITED;
 use crate::router_core::RouterCore;
 use crate::table::{OpenRequest, keep_open_until_end};
-
-/// gRPC's clients buffer megabytes, so one that reads slowly takes nothing for minutes.
-const UNREAD_MAX_DEFAULT: Duration = Duration::from_secs(3_600);
 
 /// Follows the response to a call until its status, and counts the call then.
 #[inline(never)]
@@ -112,7 +109,9 @@ impl CallResponse {
     }
 
     fn poll_expired(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.pause.as_mut().is_some_and(|pause| pause.poll_expired(cx).is_ready()) {
+        if let Some(pause) = &mut self.pause
+            && pause.poll_expired_after(cx, || self.request_body.moved_at()).is_ready()
+        {
             return Poll::Ready(());
         }
         self.poll_deadline(cx)
@@ -187,8 +186,8 @@ impl BodyFollower for CallResponse {
         Some(UNLIMITED)
     }
 
-    fn unread_max(&self) -> Option<Duration> {
-        Some(self.pause.as_ref().map_or(UNREAD_MAX_DEFAULT, BodyIdleTimer::limit))
+    fn client_pause(&self) -> Option<ClientPause> {
+        Some(self.pause.as_ref().map_or(ClientPause::Buffering, |pause| ClientPause::Limit(pause.limit())))
     }
 
     fn poll_while_unread(&mut self, cx: &mut Context<'_>) {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::Response;
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::BodyExt as _;
-use ringway_http::body::{Body, BodyFollower, BoxError};
+use ringway_http::body::{Body, BodyFollower, BoxError, ClientPause};
 use ringway_http::upstream::{StreamError, is_connection_timeout};
 use tokio::runtime::Handle;
 
@@ -125,5 +125,13 @@ impl BodyFollower for OpenResponse {
 
     fn idle_max(&self) -> Option<Duration> {
         self.body.idle_max()
+    }
+
+    fn client_pause(&self) -> Option<ClientPause> {
+        self.body.client_pause()
+    }
+
+    fn poll_while_unread(&mut self, cx: &mut Context<'_>) {
+        self.body.poll_while_unread(cx);
     }
 }

@@ -10,6 +10,7 @@ mod backends;
 mod clients;
 mod coverage;
 mod debug_log;
+mod differential;
 mod faults;
 mod history;
 mod invariants;

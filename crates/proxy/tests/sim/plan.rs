@@ -67,6 +67,8 @@ pub(crate) struct Setup {
     pub(crate) total_timeout: Millis,
     pub(crate) head_timeout: Millis,
     pub(crate) client_idle_timeout: Millis,
+    /// `timeouts.idle` of the route.
+    pub(crate) route_idle_timeout: Option<Millis>,
     pub(crate) connections_max: usize,
     pub(crate) held_requests_max: usize,
 }
@@ -170,6 +172,7 @@ impl Default for Setup {
             total_timeout: 15_000,
             head_timeout: 15_000,
             client_idle_timeout: 75_000,
+            route_idle_timeout: None,
             connections_max: 1_024,
             held_requests_max: 10_000,
         }

@@ -231,6 +231,7 @@ fn routing_options(setup: &Setup, pools: [(&str, &Feed); 2], table: &TableSource
         backup_pool: setup.has_backup.then(|| SPARE.to_owned()),
         retry_statuses: Vec::from_iter(setup.retries_on_503.then_some(StatusCode::SERVICE_UNAVAILABLE)),
         keeps_streams: setup.keeps_streams,
+        idle_timeout: setup.route_idle_timeout.map(Duration::from_millis),
         spread: setup.spreads.then(SpreadOptions::default),
         ..RoutePolicy::default()
     };

@@ -370,14 +370,14 @@ impl Planner {
     }
 }
 
-struct Dice(Rng);
+pub(crate) struct Dice(pub(crate) Rng);
 
 impl Dice {
-    fn percent(&mut self, percent: u64) -> bool {
+    pub(crate) fn percent(&mut self, percent: u64) -> bool {
         self.0.below(100) < percent
     }
 
-    fn pick<T: Copy, const N: usize>(&mut self, choices: [T; N]) -> T {
+    pub(crate) fn pick<T: Copy, const N: usize>(&mut self, choices: [T; N]) -> T {
         choices[self.0.index(N)]
     }
 

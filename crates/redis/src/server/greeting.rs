@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ringway_dispatch::Node;
 use ringway_net::buffers::PooledBuffer;
-use ringway_net::upstream::{ConnectionLease, Fallback};
+use ringway_net::upstream::{ConnectionLease, Fallback, Resend};
 use ringway_redis_core::link::{Greeted, Greeting};
 use ringway_resp::reply::ReplyScanner;
 use ringway_route::Reason;
@@ -26,7 +26,11 @@ pub(super) async fn connect(
     greeting: Greeting,
     see_replies: impl FnOnce(&Greeting, &[Vec<u8>]),
 ) -> Result<(ConnectionLease, Greeted), (Reason, String)> {
-    let lease = view.dispatcher().connections.lease(&node.pool, Fallback::OwnRule, Duration::MAX).await;
+    let lease = view
+        .dispatcher()
+        .connections
+        .lease(&node.pool, Fallback::OwnRule, Duration::MAX, Resend::Possible)
+        .await;
     let mut lease = lease.map_err(|reason| {
         let problem = node.pool.detail(reason).unwrap_or(match reason {
             Reason::UpstreamRefused => "it refuses connections",

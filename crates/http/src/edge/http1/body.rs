@@ -8,6 +8,7 @@ use http_body::{Frame, SizeHint};
 use ringway_net::edge::Transport;
 use ringway_net::edge::tasks::register_waker;
 use thiserror::Error;
+use tokio::time::Instant;
 
 use super::wire::{Http1Wire, Http1WireState};
 use crate::body::client::{BodySource, ClientState, RequestEnded};
@@ -87,6 +88,9 @@ impl<T: Transport> BodySource for Http1Wire<T> {
             register_waker(&mut state.reader_waker, cx);
             return Poll::Pending;
         };
+        if !state.upload.is_over() {
+            self.clock.record_activity();
+        }
         state.wake_connection_after_upload(cx);
         Poll::Ready(polled.map(|frame| frame.map_err(Into::into)))
     }
@@ -140,6 +144,14 @@ impl<T: Transport> BodySource for Http1Wire<T> {
                 connection_waker.wake();
             }
         }
+    }
+
+    fn active_at(&self, _: u64) -> Option<Instant> {
+        self.clock.active_at()
+    }
+
+    fn record_progress(&self) {
+        self.clock.record_activity();
     }
 
     fn count_stall(&self) {

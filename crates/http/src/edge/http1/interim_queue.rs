@@ -45,6 +45,13 @@ impl InterimQueue {
         self.output.is_some()
     }
 
+    /// Queues `100 Continue`.
+    #[cold]
+    pub(super) fn put_continue(&mut self) {
+        self.awaits_continue = false;
+        self.push(CONTINUE);
+    }
+
     fn push(&mut self, bytes: &[u8]) {
         self.output.get_or_insert_default().bytes.extend_from_slice(bytes);
     }
@@ -57,6 +64,12 @@ impl InterimQueue {
 }
 
 impl<T: Transport> Http1Wire<T> {
+    /// Keeps the reader of the body from sending `100 Continue`. Returns whether the client still waits for it.
+    pub(super) fn withhold_continue(&self) -> bool {
+        let state = &mut *self.state.borrow_mut();
+        std::mem::take(&mut state.interim.awaits_continue) && !state.upload.is_over()
+    }
+
     /// Queues a node's interim responses, which are sent as soon as the client accepts them.
     #[cold]
     pub(super) fn queue_interim(&self, responses: &[InterimAnswer]) {

@@ -3,12 +3,13 @@
 //! [`Http1Connection::serve`] is the life of a connection, [`Http1Connection::exchange`] that of a request. `wire`
 //! reads and writes the connection's bytes. `request` parses heads and refuses ambiguous ones, which two parsers could
 //! read differently. `body` is a request's body as the service reads it. `interim_queue` and `response` write
-//! responses. `half_closed` finds out whether a client has left. `tunnel` takes over after a 101. `parking` frees
-//! the memory of an idle connection.
+//! responses, and `early_response` those that precede the end of their request. `half_closed` finds out whether a client
+//! has left. `tunnel` takes over after a 101. `parking` frees the memory of an idle connection.
 //!
 //! This implementation is strict where others are lenient; docs/internals/http-parsing.md has the table.
 
 mod body;
+mod early_response;
 mod half_closed;
 mod interim_queue;
 mod parking;
@@ -23,18 +24,17 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use http::{Method, Request, Response, header};
-use ringway_net::edge::Transport;
 use ringway_net::edge::linger::Linger;
+use ringway_net::edge::{Transport, silent_grace};
 use ringway_reason::Reason;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::connection::ConnectionContext;
 use super::gate::{AdmittedRequest, RequestGate, RequestHandler};
 use super::health;
-use super::request::{LEFTOVER_BYTES_MAX, LEFTOVER_TIME};
 use super::timing::ConnectionClock;
 use super::{ConnectionInfo, WorkerService};
-use crate::body::{Body, UnparsedHead};
+use crate::body::{Body, UnparsedHead, UploadContinues};
 use crate::clock;
 use crate::counters::{ConnectionEnd, EdgeCounters, TunnelEnd};
 use crate::interim;
@@ -186,15 +186,13 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> Http1Connection<T, S, C>
             response = self.refused(&RequestRefusal { reason: Reason::Internal, detail });
             response.headers_mut().insert(header::CONNECTION, header::HeaderValue::from_static("close"));
         }
-        if !self.wire.upload_is_over()
-            && let Some(UnparsedHead::Answer(opening)) = response.body_mut().unparsed_head_mut()
+        if has_body
+            && (!self.wire.upload_is_over() || response.extensions().get::<UploadContinues>().is_some())
         {
-            // The client may take long to send the rest of its body. Meanwhile the response must not hold a pooled
-            // buffer.
-            opening.shrink();
+            return Box::pin(early_response::send_early(&self.wire, &mut response, &facts, &self.worker))
+                .await;
         }
-        let is_body_read = !has_body || discard_upload(&self.wire, facts.awaits_continue).await;
-        pin!(send(&self.wire, &mut response, &facts, facts.persists && is_body_read, &self.worker)).await
+        pin!(send(&self.wire, &mut response, &facts, facts.persists, &self.worker)).await
     }
 
     /// Answers a request whose head was refused. The connection cannot be used afterwards.
@@ -241,21 +239,6 @@ fn while_connected<T: Transport>(
     })
 }
 
-/// Reads and drops a small rest of an unwanted body, so that the connection can carry the next request.
-///
-/// `false` when a part of the body stays unread. The connection must then close after the response, and the response
-/// must say so. Otherwise the client would send its next request into a closing connection.
-async fn discard_upload<T: Transport>(wire: &Http1Wire<T>, awaits_continue: bool) -> bool {
-    if wire.upload_is_over() {
-        return true;
-    }
-    // Reading on would send `100 Continue` and so ask the client for a body that no one wants.
-    if awaits_continue || !wire.upload_is_small(LEFTOVER_BYTES_MAX) {
-        return false;
-    }
-    timeout(LEFTOVER_TIME, poll_fn(|cx| wire.poll_drop_upload(cx))).await.unwrap_or(false)
-}
-
 /// Sends a response. Returns whether the connection can be used again.
 async fn send<T: Transport, S>(
     wire: &Http1Wire<T>,
@@ -266,12 +249,15 @@ async fn send<T: Transport, S>(
 ) -> Result<bool, ConnectionEnd> {
     task_yield::yield_to_others().await;
     let started = clock::now();
-    // A client that keeps its connection would be cut off when the process ends.
-    let persists = persists && !wire.is_closing() && !worker.is_stopping();
+    // A client that keeps its connection would be cut off when the process ends. But many clients end their upload when
+    // they see `Connection: close`.
+    let is_last = wire.is_closing() || worker.is_stopping();
+    let persists = persists && !(is_last && wire.upload_is_over());
+    wire.clock.set_client_pause(response.body().client_pause());
     let pause_max = response.body().idle_max().unwrap_or(worker.options.body_idle_timeout);
     let mut writer = ResponseWriter::new(response, facts, persists, &worker.date, started, pause_max);
     let persists = writer.persists();
-    wire.is_last_response.set(!persists);
+    wire.is_last_response.set(!persists && !wire.is_body_held());
     writer.prepend(&wire.end_interim());
     if writer.ends_with_connection() {
         wire.set_open_ended(true);
@@ -289,7 +275,9 @@ async fn send<T: Transport, S>(
     }
     // One clock reading serves both `Date` and the idle timeout, unless the response took more than one poll to send.
     wire.clock.response_sent(if writer.has_paused() { Instant::now() } else { started });
-    Ok(persists && !wire.is_closing())
+    // The client has been told that the connection stays, and may send its next request at once. After a long response,
+    // the configuration of a process that drains may be outdated.
+    Ok(persists && (!wire.is_closing() || is_last || started.elapsed() < silent_grace()))
 }
 
 /// Closes the server's side. Lingers if the client has sent, or may still send, bytes that were not read.

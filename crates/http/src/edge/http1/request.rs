@@ -182,7 +182,7 @@ fn parse_in<'t>(
         // The client may send bytes for the tunnel before it sees the refusal.
         persists: framing.persists(minor) && !connect,
         // HTTP/1.0 has no interim responses (RFC 9110 §10.1.1).
-        awaits_continue: scanned.expects_continue && minor > 0 && extent != BodyExtent::Nothing,
+        awaits_continue: scanned.expects_continue && minor > 0,
         accepts_trailers: scanned.accepts_trailers && minor > 0,
     };
     let (mut parts, ()) = Request::new(()).into_parts();
@@ -381,14 +381,15 @@ mod tests {
     }
 
     #[test]
-    fn expect_100_continue_is_ignored_in_http_1_0_requests_and_without_a_body() {
+    fn expect_100_continue_is_ignored_in_http_1_0_requests() {
         let head = |version, length| {
             complete_head(&format!(
                 "PUT / HTTP/{version}\r\nhost: h\r\nexpect: 100-Continue\r\ncontent-length: {length}\r\n\r\n"
             ))
         };
         assert!(head("1.1", 1).facts.awaits_continue);
-        assert!(!head("1.1", 0).facts.awaits_continue && !head("1.0", 1).facts.awaits_continue);
+        assert!(head("1.1", 0).facts.awaits_continue);
+        assert!(!head("1.0", 1).facts.awaits_continue);
         let other = complete_head("PUT / HTTP/1.1\r\nhost: h\r\nexpect: more\r\ncontent-length: 1\r\n\r\n");
         assert!(!other.facts.awaits_continue);
     }

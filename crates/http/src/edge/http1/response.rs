@@ -175,6 +175,8 @@ impl ResponseWriter {
             }
             if self.poll_written(wire, cx)?.is_pending() {
                 self.has_paused = true;
+                // The client may send its whole body before it reads.
+                self.body.poll_while_unread(cx);
                 return Poll::Pending;
             }
             if self.has_ended {
@@ -185,7 +187,7 @@ impl ResponseWriter {
             if matches!(gathered, Ok(Poll::Pending)) {
                 self.has_paused = true;
                 let _ = wire.poll_flush(cx)?;
-                ready!(self.pause.poll_expired(cx));
+                ready!(self.pause.poll_expired_after(cx, || wire.clock.active_at()));
                 counters::count(&wire.counters.body_stalls, BodyStall::Response);
                 return Poll::Ready(Err(ResponseSendError::Stalled));
             }

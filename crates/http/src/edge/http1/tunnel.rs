@@ -29,6 +29,7 @@ pub(super) async fn run<T: Transport>(
     if let Some(stream) = &wire.state.borrow().stream {
         stream.watch_client();
     }
+    wire.limit_unsent_bytes();
     let mut tunnel = OpenTunnel::new(node, is_websocket, wire.counters.clone());
     let mut client = Http1TunnelClient { wire, head: head_of(headers) };
     poll_fn(|cx| tunnel.poll_end(&mut client, cx)).await

@@ -271,11 +271,26 @@ impl<T: Transport> Http1Wire<T> {
         }
     }
 
-    /// Writes a part of the slices, at least one byte.
+    /// Writes a part of the slices, at least one byte. They belong to a response that is long, or not complete yet.
     pub(super) fn poll_write(&self, cx: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        self.limit_unsent_bytes();
         let outcome = self.state.borrow_mut().poll_write(cx, slices);
-        self.clock.record_write(&outcome);
+        self.record_long_write(&outcome, 0);
         outcome
+    }
+
+    /// [`ConnectionClock::limit_unsent_bytes`].
+    pub(super) fn limit_unsent_bytes(&self) {
+        if let Some(stream) = &self.state.borrow().stream {
+            self.clock.limit_unsent_bytes(stream);
+        }
+    }
+
+    fn record_long_write(&self, outcome: &Poll<io::Result<usize>>, spliced_bytes: u64) {
+        self.clock.record_write(outcome);
+        if let Poll::Ready(Ok(copied_bytes)) = outcome {
+            self.clock.allow_reading(copied_bytes + spliced_bytes as usize);
+        }
     }
 
     /// Whether [`Self::poll_send_spliced`] works on this connection.
@@ -290,28 +305,33 @@ impl<T: Transport> Http1Wire<T> {
         before: [&[u8]; 2],
         spliced: &mut SplicedBytes,
     ) -> Poll<io::Result<usize>> {
+        self.limit_unsent_bytes();
         let state = &mut *self.state.borrow_mut();
         if let Some(sent_ahead @ 1..) = state.half_closed.as_deref_mut().map(HalfClosedClient::begin_output) {
             return Poll::Ready(Ok(sent_ahead));
         }
         let socket = state.stream.as_ref().and_then(T::plain_socket).ok_or(io::ErrorKind::NotConnected)?;
+        let length = spliced.len();
         let outcome = spliced.poll_send(cx, socket, before);
-        self.clock.record_write(&outcome);
+        self.record_long_write(&outcome, length - spliced.len());
         outcome
     }
 
     /// Writes a part of a response's last piece.
     pub(super) fn poll_write_last(&self, cx: &mut Context<'_>, piece: &[u8]) -> Poll<io::Result<usize>> {
-        let written = {
-            let state = &mut *self.state.borrow_mut();
-            let stream = state.stream.as_mut().filter(|_| state.half_closed.is_none());
-            stream.and_then(|stream| match self.is_last_response.get() {
-                true => stream.write_before_close(piece),
-                false => stream.write_last(piece),
-            })
-        };
-        let Some(written) = written else { return self.poll_write(cx, &[IoSlice::new(piece)]) };
-        let written = Poll::Ready(written);
+        let state = &mut *self.state.borrow_mut();
+        // The responses to pipelined requests add up.
+        if !state.input.is_empty()
+            && let Some(stream) = &state.stream
+        {
+            self.clock.limit_unsent_bytes(stream);
+        }
+        let stream = state.stream.as_mut().filter(|_| state.half_closed.is_none());
+        let written = stream.and_then(|stream| match self.is_last_response.get() {
+            true => stream.write_before_close(piece),
+            false => stream.write_last(piece),
+        });
+        let written = written.map_or_else(|| state.poll_write(cx, &[IoSlice::new(piece)]), Poll::Ready);
         self.clock.record_write(&written);
         written
     }
@@ -346,10 +366,27 @@ impl<T: Transport> Http1Wire<T> {
         self.state.borrow().upload.is_over()
     }
 
-    /// Whether the rest of the request's body is unwanted and has at most this many bytes.
+    /// Whether the rest of the request's body is known to have at most this many bytes.
     pub(super) fn upload_is_small(&self, bytes_max: u64) -> bool {
-        let state = self.state.borrow();
-        !state.is_body_held && matches!(state.upload, Http1Upload::Length(left) if left <= bytes_max)
+        match self.state.borrow().upload {
+            Http1Upload::Over => true,
+            Http1Upload::Length(left) => left <= bytes_max,
+            Http1Upload::Chunked(_) | Http1Upload::Broken(_) => false,
+        }
+    }
+
+    pub(super) fn is_body_held(&self) -> bool {
+        self.state.borrow().is_body_held
+    }
+
+    /// Ready when the service has dropped the body of the current request.
+    pub(super) fn poll_body_released(&self, cx: &Context<'_>) -> Poll<()> {
+        let state = &mut *self.state.borrow_mut();
+        if !state.is_body_held {
+            return Poll::Ready(());
+        }
+        register_waker(&mut state.connection_waker, cx);
+        Poll::Pending
     }
 
     /// Reads and drops the rest of the request's body. `false` when the body fails.
@@ -357,7 +394,7 @@ impl<T: Transport> Http1Wire<T> {
         let state = &mut *self.state.borrow_mut();
         loop {
             match ready!(state.poll_frame(cx)) {
-                Some(Ok(_)) if !state.upload.is_over() => {}
+                Some(Ok(_)) if !state.upload.is_over() => self.clock.record_activity(),
                 Some(Err(_)) => return Poll::Ready(false),
                 Some(Ok(_)) | None => return Poll::Ready(true),
             }
@@ -415,6 +452,10 @@ impl<T: Transport> Http1WireState<T> {
                 BodyExtent::Chunked => Http1Upload::chunked(),
             };
             self.interim = InterimQueue::new(head.facts.awaits_continue, head.facts.minor > 0);
+            // No reader will ask for an empty body, but the AWS libraries wait for `100 Continue` all the same.
+            if head.facts.awaits_continue && self.upload.is_over() {
+                self.interim.put_continue();
+            }
         }
         parsed
     }

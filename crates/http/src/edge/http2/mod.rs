@@ -53,6 +53,8 @@ pub(super) struct Http2Connection<T: Transport, S, C: RequestHandler> {
     clock: Rc<ConnectionClock>,
     worker: Rc<ConnectionContext<S>>,
     gate: RequestGate<C>,
+    /// Set when the socket is closed.
+    end: Option<ConnectionEnd>,
 }
 
 impl<T: Transport, S: WorkerService, C: RequestHandler> Http2Connection<T, S, C> {
@@ -75,7 +77,23 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> Http2Connection<T, S, C>
             isolates_streams: worker.service.isolates_streams(),
         };
         let wire = Http2Wire::new(stream, first_bytes, limits, Rc::clone(&clock), worker.counters.clone());
-        Self { wire, keep_alive: KeepAlive::new(), info, clock, worker, gate }
+        Self { wire, keep_alive: KeepAlive::new(), info, clock, worker, gate, end: None }
+    }
+
+    /// Exchanges frames with the client until the connection ends.
+    #[inline(always)]
+    fn poll_frames(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionEnd> {
+        if self.keep_alive.poll_lost(&self.clock, &self.wire, cx).is_ready() {
+            tracing::debug!("a client did not respond to a ping");
+            return Poll::Ready(ConnectionEnd::Broken);
+        }
+        self.wire.begin_turn();
+        loop {
+            match ready!(self.wire.poll_event(cx, &self.worker.service.wants())) {
+                Ok(event) => self.begin(event),
+                Err(end) => return Poll::Ready(end),
+            }
+        }
     }
 
     /// Answers an event of the session in a task of its own.
@@ -115,17 +133,15 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> Http2Connection<T, S, C>
 
 impl<T: Transport, S: WorkerService, C: RequestHandler> GracefulConnection for Http2Connection<T, S, C> {
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionEnd> {
-        if self.keep_alive.poll_lost(&self.clock, &self.wire, cx).is_ready() {
-            tracing::debug!("a client did not respond to a ping");
-            return Poll::Ready(ConnectionEnd::Broken);
-        }
-        self.wire.begin_turn();
-        loop {
-            match ready!(self.wire.poll_event(cx, &self.worker.service.wants())) {
-                Ok(event) => self.begin(event),
-                Err(end) => return Poll::Ready(end),
+        let end = match self.end {
+            Some(end) => end,
+            None => {
+                let end = ready!(self.poll_frames(cx));
+                self.wire.hang_up();
+                *self.end.insert(end)
             }
-        }
+        };
+        self.wire.poll_uploads_read(cx).map(|()| end)
     }
 
     /// Tells the client that the connection ends, and finishes the open streams.
@@ -150,8 +166,10 @@ impl<T: Transport, S, C: RequestHandler> Drop for Http2Connection<T, S, C> {
 /// Pings a silent client with open streams. A client that sends anything counts as alive, because its reply to the ping
 /// may be queued behind other data.
 struct KeepAlive {
-    /// A ping was sent, and the client has sent nothing since.
-    has_pinged: bool,
+    /// The time of a ping after which the client has sent nothing.
+    pinged_at: Option<Instant>,
+    /// The time of the last ping that the client has replied to. The client has read all that preceded it.
+    confirmed_at: Option<Instant>,
     /// Fires when the client must be checked next.
     timer: Pin<Box<Sleep>>,
     /// Whether the timer holds the connection's waker. Reading the timer's state costs one load. Polling the timer
@@ -164,7 +182,8 @@ struct KeepAlive {
 impl KeepAlive {
     fn new() -> Self {
         Self {
-            has_pinged: false,
+            pinged_at: None,
+            confirmed_at: None,
             timer: Box::pin(sleep_until(Instant::now() + PING_INTERVAL)),
             is_armed: false,
             is_full: false,
@@ -204,13 +223,24 @@ impl KeepAlive {
             let now = Instant::now();
             // Many clients do not read between two requests. The idle timeout ends their connections in order.
             if clock.take_received() || wire.send_frames(|session| session.streams.is_empty()) {
-                self.has_pinged = false;
-            } else if !std::mem::replace(&mut self.has_pinged, true) {
+                self.confirmed_at = self.pinged_at.take().or(self.confirmed_at);
+            } else if let Some(pinged_at) = self.pinged_at {
+                if self.is_reply_overdue(clock, pinged_at, now) {
+                    return Poll::Ready(());
+                }
+            } else {
+                self.pinged_at = Some(now);
                 wire.send_frames(Http2Session::put_ping);
-            } else if clock.after_reading(now) == now {
-                return Poll::Ready(());
             }
         }
+    }
+
+    /// A ping waits behind the DATA that the client has not read.
+    fn is_reply_overdue(&self, clock: &ConnectionClock, pinged_at: Instant, now: Instant) -> bool {
+        let follows_data = clock.active_at() > self.confirmed_at;
+        let pause = if follows_data { clock.allowed_pause() } else { Duration::ZERO };
+        // The timeout for writes judges a client whose socket is full.
+        !clock.is_write_blocked() && now >= clock.after_reading(pinged_at + pause)
     }
 }
 
@@ -394,7 +424,9 @@ mod tests {
                 );
             }
         }
-        assert_eq!(silent_reader(4_000_000, true, EdgeOptions::default(), Rc::default()).await, 60);
+        for (bytes, seconds) in [(10, 60), (4_000_000, 300)] {
+            assert_eq!(silent_reader(bytes, true, EdgeOptions::default(), Rc::default()).await, seconds);
+        }
     }
 
     /// Between two requests, many clients do not read from their connection.

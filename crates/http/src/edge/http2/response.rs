@@ -5,22 +5,23 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use http::{HeaderMap, Response};
-use http_body::{Body as _, Frame};
+use http::{HeaderMap, Response, header};
+use http_body::Frame;
 use memchr::{memchr, memchr_iter};
 use ringway_net::edge::Transport;
 
 use super::streams::StreamId;
 use super::tunnel::StreamTunnel;
 use super::wire::Http2Wire;
-use crate::body::UnparsedHead;
+use crate::body::client::BodySource as _;
 use crate::body::idle::BodyIdleTimer;
+use crate::body::{UnparsedHead, UploadContinues};
 use crate::clock;
 use crate::edge::gate::RequestHandler;
 use crate::edge::http1::{DateCache, is_bodiless};
 use crate::edge::request::ResponseBody;
 use crate::edge::respond::PendingResponse;
-use crate::edge::timing::READING_TIME_MAX;
+use crate::edge::timing::RequestTicket;
 use crate::http1::buffers;
 use crate::http1::output_buffer::OutputBuffer;
 use crate::http2::hpack;
@@ -34,6 +35,8 @@ pub(super) struct ResponseTask<T: Transport, C: RequestHandler> {
     /// The method is `HEAD`: the response has no body.
     head_only: bool,
     date: Rc<DateCache>,
+    /// Set if the request may outlast the response ([`UploadContinues`]).
+    upload_ticket: Option<RequestTicket>,
 }
 
 /// One stream of the connection, as its task uses it.
@@ -48,6 +51,8 @@ enum ResponseStage<C: RequestHandler> {
     /// Boxed: most responses are sent within one poll and never get here.
     Sending(Box<BodySender>),
     Tunnel(Box<StreamTunnel>),
+    /// The response is sent, and the backend still takes the request's body.
+    Uploading,
 }
 
 /// What follows the head of a response.
@@ -81,12 +86,21 @@ impl<T: Transport, C: RequestHandler> ResponseTask<T, C> {
         date: &Rc<DateCache>,
     ) -> Self {
         let stream = ResponseStream { wire: Rc::clone(wire), id };
-        Self { stage: ResponseStage::Waiting(pending_response), stream, head_only, date: Rc::clone(date) }
+        let stage = ResponseStage::Waiting(pending_response);
+        Self { stage, stream, head_only, date: Rc::clone(date), upload_ticket: None }
     }
 
     /// Sends the response's head.
-    fn begin(&self, response: Response<ResponseBody>) -> ResponseRemainder {
+    fn begin(&mut self, response: Response<ResponseBody>) -> ResponseRemainder {
         let (mut parts, mut body) = response.into_parts();
+        if parts.extensions.get::<UploadContinues>().is_some() {
+            self.upload_ticket = Some(body.keep_connection_busy());
+        }
+        // curl stops reading at the announced end of a response. Its upload would then miss all window updates.
+        let hides_length = self.upload_ticket.is_some() && parts.status.is_success() && !self.head_only;
+        if hides_length {
+            parts.headers.remove(header::CONTENT_LENGTH);
+        }
         let mut block = OutputBuffer::take();
         hpack::put_status(&mut block, parts.status.as_u16());
         let mut is_dated = false;
@@ -105,6 +119,7 @@ impl<T: Transport, C: RequestHandler> ResponseTask<T, C> {
         }
         let is_complete = body.is_end_stream();
         if !written.length
+            && !hides_length
             && let Some(length) = body.size_hint().exact()
             // The empty body of a response to `HEAD` does not tell the length of the body for `GET`.
             && (length > 0 || !self.head_only && !is_bodiless(&parts.status))
@@ -119,12 +134,8 @@ impl<T: Transport, C: RequestHandler> ResponseTask<T, C> {
         if is_complete {
             return ResponseRemainder::Nothing;
         }
-        let unread_max = body.unread_max();
-        if unread_max >= READING_TIME_MAX {
-            self.stream.wire.allow_slow_reading();
-        }
         ResponseRemainder::Body(BodySender {
-            pause: BodyIdleTimer::new(unread_max),
+            pause: BodyIdleTimer::new(body.allow_client_pause()),
             body,
             piece: Bytes::new(),
             is_last: false,
@@ -158,32 +169,46 @@ impl<T: Transport, C: RequestHandler> Future for ResponseTask<T, C> {
             // The client reset the stream, or the connection has ended.
             return Poll::Ready(());
         }
-        match &mut this.stage {
+        ready!(this.poll_response(cx));
+        if this.upload_ticket.is_some() && this.stream.wire.awaits_upload(this.stream.id) {
+            this.stage = ResponseStage::Uploading;
+            return Poll::Pending;
+        }
+        Poll::Ready(())
+    }
+}
+
+impl<T: Transport, C: RequestHandler> ResponseTask<T, C> {
+    /// Ready when the response has been sent or has failed.
+    #[inline(always)]
+    fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        match &mut self.stage {
+            ResponseStage::Uploading => Poll::Ready(()),
             ResponseStage::Waiting(pending_response) => {
                 interim::begin_collecting();
                 let polled = Pin::new(pending_response).poll(cx);
                 interim::take_collected().inspect(|responses| {
-                    responses.iter().for_each(|response| this.stream.put_interim(response))
+                    responses.iter().for_each(|response| self.stream.put_interim(response))
                 });
                 let response = ready!(polled);
-                match this.begin(response) {
+                match self.begin(response) {
                     ResponseRemainder::Nothing => Poll::Ready(()),
                     ResponseRemainder::Body(mut sender) => {
-                        let sent = sender.poll_sent(&this.stream, cx);
+                        let sent = sender.poll_sent(&self.stream, cx);
                         if sent.is_pending() {
-                            this.stage = ResponseStage::Sending(Box::new(sender));
+                            self.stage = ResponseStage::Sending(Box::new(sender));
                         }
                         sent
                     }
                     ResponseRemainder::Tunnel(mut tunnel) => {
-                        let ended = tunnel.poll_end(&this.stream.wire, this.stream.id, cx);
-                        this.stage = ResponseStage::Tunnel(tunnel);
+                        let ended = tunnel.poll_end(&self.stream.wire, self.stream.id, cx);
+                        self.stage = ResponseStage::Tunnel(tunnel);
                         ended
                     }
                 }
             }
-            ResponseStage::Sending(sender) => sender.poll_sent(&this.stream, cx),
-            ResponseStage::Tunnel(tunnel) => tunnel.poll_end(&this.stream.wire, this.stream.id, cx),
+            ResponseStage::Sending(sender) => sender.poll_sent(&self.stream, cx),
+            ResponseStage::Tunnel(tunnel) => tunnel.poll_end(&self.stream.wire, self.stream.id, cx),
         }
     }
 }
@@ -220,7 +245,8 @@ impl BodySender {
                 }
                 let Poll::Ready(sent) = sent else {
                     self.body.inner().poll_while_unread(cx);
-                    ready!(self.pause.poll_expired(cx));
+                    let limit = self.pause.limit();
+                    ready!(self.pause.poll_expired_after(cx, || stream.wire.served_at(stream.id, limit)));
                     stream.wire.cancel_unread(stream.id);
                     return Poll::Ready(());
                 };
@@ -231,7 +257,8 @@ impl BodySender {
                 self.piece = Bytes::new();
             }
             self.pause.end();
-            match ready!(Pin::new(&mut self.body).poll_frame(cx)).map(|frame| frame.map(Frame::into_data)) {
+            let frame = ready!(self.body.poll_frame(cx, || stream.wire.active_at(stream.id.into())));
+            match frame.map(|frame| frame.map(Frame::into_data)) {
                 Some(Ok(Ok(data))) => (self.piece, self.is_last) = (data, self.body.is_end_stream()),
                 None => self.is_last = true,
                 Some(Ok(Err(frame))) => {

@@ -5,6 +5,7 @@ use std::task::Waker;
 
 use bytes::Bytes;
 use http::HeaderMap;
+use tokio::time::Instant;
 
 use crate::http2::window::ReceiveWindow;
 
@@ -64,6 +65,8 @@ pub(super) struct Http2Upload {
     pub(super) awaits_continue: bool,
     /// The reader was dropped.
     pub(super) is_abandoned: bool,
+    /// When this body or its response last moved.
+    pub(super) moved_at: Option<Instant>,
 }
 
 impl Http2Upload {
@@ -79,6 +82,7 @@ impl Http2Upload {
             reader_waker: None,
             awaits_continue,
             is_abandoned: false,
+            moved_at: None,
         })
     }
 
@@ -112,6 +116,11 @@ impl Http2Stream {
             is_response_sent: false,
             is_task_done: false,
         }
+    }
+
+    /// Whether the whole response has been sent, and the request's body still has its reader.
+    pub(super) fn awaits_upload(&self) -> bool {
+        self.is_response_sent && self.upload.as_ref().is_some_and(|upload| !upload.is_abandoned)
     }
 
     /// Whether the client has ended its side of the stream.
@@ -196,6 +205,15 @@ impl StreamTable {
     pub(super) fn clear(&mut self) {
         while let Some((id, _)) = self.open.first_key_value() {
             let id = *id;
+            self.remove(id);
+        }
+    }
+
+    /// Ends the streams that need the client. An exchange that the client has completed may still have a body to deliver.
+    pub(super) fn clear_incomplete(&mut self) {
+        let is_complete = |stream: &Http2Stream| stream.is_response_sent && stream.is_client_done();
+        let incomplete = self.open.iter().filter(|(_, stream)| !is_complete(stream));
+        for id in incomplete.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.remove(id);
         }
     }

@@ -10,6 +10,7 @@ use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
@@ -20,9 +21,10 @@ use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::session::{DataOutcome, DataPayload, Http2Limits, Http2Session, RequestEvent};
-use super::streams::StreamId;
+use super::streams::{Http2Stream, StreamId};
 use crate::body::BoxError;
 use crate::body::client::{BodySource, RequestEnded};
+use crate::clock;
 use crate::counters::{self, BodyStall, ConnectionEnd, EdgeCounters};
 use crate::edge::request::LEFTOVER_TIME;
 use crate::edge::timing::ConnectionClock;
@@ -46,8 +48,8 @@ struct Http2WireState<T> {
     input: PooledBuffer,
     session: Http2Session,
     clock: Rc<ConnectionClock>,
-    /// Bytes of DATA for which the client has not got its time yet. `None` before [`Http2Wire::allow_slow_reading`].
-    new_data_bytes: Option<usize>,
+    /// Bytes of DATA for which the client has not got its time yet.
+    new_data_bytes: usize,
     is_draining: bool,
     /// Why the connection ends, once that is decided. The client is told before the socket closes.
     end_reason: Option<ConnectionEnd>,
@@ -75,6 +77,7 @@ impl<T: Transport> Http2Wire<T> {
             input.ensure(first_bytes.len());
             input.extend_from_slice(first_bytes);
         }
+        clock.limit_unsent_bytes(&stream);
         let session = Http2Session::new(limits);
         let (stream, end_reason, linger, connection_waker) = (Some(stream), None, None, None);
         let (unfinished_uploads, upload_timer) = (VecDeque::new(), None);
@@ -83,7 +86,7 @@ impl<T: Transport> Http2Wire<T> {
             input,
             session,
             clock,
-            new_data_bytes: None,
+            new_data_bytes: 0,
             is_draining: false,
             end_reason,
             linger,
@@ -191,9 +194,29 @@ impl<T: Transport> Http2Wire<T> {
         self.state.borrow().linger.is_some()
     }
 
-    /// From now on, the client gets time to read what was sent. A ping and the end of the connection wait behind that.
-    pub(super) fn allow_slow_reading(&self) {
-        self.state.borrow_mut().new_data_bytes.get_or_insert(0);
+    /// From when the pause of a stream that cannot send counts, if that may be later than its beginning.
+    pub(super) fn served_at(&self, id: StreamId, limit: Duration) -> Option<Instant> {
+        let state = self.state.borrow();
+        if state.session.streams.get(id)?.send_window <= 0 {
+            return self.active_at(id.into());
+        }
+        // A stream with an open window only waits for its turn.
+        Some(state.clock.after_burst(state.clock.active_at()?, limit))
+    }
+
+    /// [`Http2Stream::awaits_upload`].
+    pub(super) fn awaits_upload(&self, id: StreamId) -> bool {
+        self.state.borrow().session.streams.get(id).is_some_and(Http2Stream::awaits_upload)
+    }
+
+    /// After [`Self::hang_up`]: ready when the last stream has delivered its request's body.
+    pub(super) fn poll_uploads_read(&self, cx: &Context<'_>) -> Poll<()> {
+        let state = &mut *self.state.borrow_mut();
+        if state.session.streams.is_empty() {
+            return Poll::Ready(());
+        }
+        register_waker(&mut state.connection_waker, cx);
+        Poll::Pending
     }
 
     /// Call this when the response has been sent or its task was dropped.
@@ -204,7 +227,7 @@ impl<T: Transport> Http2Wire<T> {
                 state.unfinished_uploads.push_back((id, Instant::now() + LEFTOVER_TIME));
                 state.wake_connection();
             }
-            if !state.session.out.is_empty() || state.session.is_over() {
+            if !state.session.out.is_empty() || state.session.is_over() || state.stream.is_none() {
                 state.wake_connection();
             }
         }
@@ -229,10 +252,11 @@ impl<T: Transport> Http2Wire<T> {
         let state = &mut *self.state.borrow_mut();
         let before = data.len();
         let sent = state.session.put_data(id, data, is_last);
-        if let Some(bytes) = &mut state.new_data_bytes {
-            *bytes += before - data.len();
-        }
+        state.new_data_bytes += before - data.len();
         if sent != DataOutcome::Nothing {
+            if !is_last {
+                state.record_movement(id);
+            }
             state.wake_connection();
         }
         match sent {
@@ -245,12 +269,12 @@ impl<T: Transport> Http2Wire<T> {
         Poll::Pending
     }
 
-    /// Closes the socket at the end of the connection, and ends all streams and their tasks.
+    /// Closes the socket at the end of the connection, and ends the streams that need it.
     pub(super) fn hang_up(&self) {
         // The state can be borrowed already only if a panic is unwinding.
         let Ok(mut state) = self.state.try_borrow_mut() else { return };
         state.stream = None;
-        state.session.streams.clear();
+        state.session.streams.clear_incomplete();
     }
 }
 
@@ -274,9 +298,6 @@ impl<T: Transport> Http2WireState<T> {
         if self.session.out.is_empty() {
             return Pin::new(stream).poll_flush(cx);
         }
-        if let Some(bytes @ 1..) = self.new_data_bytes.as_mut().map(std::mem::take) {
-            self.clock.allow_reading(bytes);
-        }
         while !self.session.out.is_empty() {
             let written = ready!(Pin::new(&mut *stream).poll_write(cx, &self.session.out))?;
             if written == 0 {
@@ -285,6 +306,9 @@ impl<T: Transport> Http2WireState<T> {
             // Any progress counts, however few bytes the client accepts at a time.
             self.clock.record_write(&Poll::Ready(()));
             self.session.out.advance(written);
+            if self.new_data_bytes > 0 {
+                self.clock.allow_reading(std::mem::take(&mut self.new_data_bytes));
+            }
         }
         self.session.out.release_if_empty();
         let flushed = Pin::new(stream).poll_flush(cx);
@@ -325,6 +349,13 @@ impl<T: Transport> Http2WireState<T> {
         end
     }
 
+    /// Records that a stream has moved in one direction, for the timers of the other one.
+    fn record_movement(&mut self, id: StreamId) {
+        if let Some(upload) = self.session.streams.get_mut(id).and_then(|stream| stream.upload.as_mut()) {
+            upload.moved_at = Some(clock::now());
+        }
+    }
+
     fn fail(&mut self, fault: ConnectionFault) {
         tracing::debug!(error = %fault, "a client sent malformed HTTP/2");
         self.session.fail(fault);
@@ -342,6 +373,9 @@ impl<T: Transport> BodySource for Http2Wire<T> {
     fn poll_body(&self, request: u64, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let state = &mut *self.state.borrow_mut();
         let polled = state.session.poll_upload(request as StreamId, cx);
+        if polled.is_ready() {
+            state.record_movement(request as StreamId);
+        }
         if !state.session.out.is_empty() {
             // The output holds a WINDOW_UPDATE or `100 Continue` for the client.
             state.wake_connection();
@@ -362,6 +396,10 @@ impl<T: Transport> BodySource for Http2Wire<T> {
             state.session.abandon_upload(request as StreamId);
             state.wake_connection();
         }
+    }
+
+    fn active_at(&self, request: u64) -> Option<Instant> {
+        self.state.borrow().session.streams.get(request as StreamId)?.upload.as_ref()?.moved_at
     }
 
     fn count_stall(&self) {

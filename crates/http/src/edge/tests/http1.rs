@@ -30,6 +30,23 @@ where
     read_to_end(&mut stream).await
 }
 
+#[tokio::test(start_paused = true)]
+async fn request_with_expect_and_an_empty_body_gets_its_100() {
+    for length in ["", "content-length: 0\r\n"] {
+        let (mut client, server) = tokio::io::duplex(1 << 16);
+        let request = format!(
+            "PUT /late HTTP/1.1\r\nhost: h\r\nexpect: 100-continue\r\n{length}connection: close\r\n\r\n"
+        );
+        client.write_all(request.as_bytes()).await.unwrap();
+        let mut response = String::new();
+        let _ = tokio::join!(
+            client.read_to_string(&mut response),
+            serve_stream(server, false, Default::default())
+        );
+        assert!(response.starts_with("HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK"), "{response}");
+    }
+}
+
 /// A response without its `Date`, which changes.
 fn undated(response: &str) -> String {
     response.split_inclusive("\r\n").filter(|line| !line.starts_with("Date: ")).collect()

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use http::{HeaderName, Response, Version};
 use http_body::{Body as _, Frame};
 use ringway_net::counters::NodeConnectionCounters;
+use tokio::time::Instant;
 
 use super::connection::StreamHandle;
 use super::head::Http2Head;
 use super::pool::StreamLease;
-use super::session::Stream;
 use crate::body::replayable::AttemptBody;
 use crate::fields::{is_ringway_field, remove_fields};
 use crate::http1::chunked::is_allowed_trailer;
@@ -20,7 +20,7 @@ use crate::http2::frame::error_name;
 use crate::http2::hpack;
 use crate::interim;
 use crate::upstream::UpstreamBody;
-use crate::upstream::call::FrameAndEnd;
+use crate::upstream::response_body::FrameAndEnd;
 
 /// Why a stream has no response, or not all of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -50,7 +50,6 @@ pub struct Http2Call {
     stream: StreamHandle,
     /// `None` when nothing more is sent.
     upload: Option<Upload>,
-    is_grpc: bool,
 }
 
 #[derive(Debug)]
@@ -68,12 +67,12 @@ impl Http2Call {
     /// Opens a stream.
     #[must_use]
     pub fn new(lease: StreamLease, head: Http2Head, body: AttemptBody) -> Self {
-        let Http2Head { block, is_head_request, is_grpc, announced } = head;
+        let Http2Head { block, is_head_request, announced } = head;
         let upload =
             (!body.is_end_stream()).then(|| Upload { body, piece: Bytes::new(), is_last: false, announced });
         let stream =
             StreamHandle::new(lease.0, |session| session.open(&block, upload.is_none(), is_head_request));
-        Self { stream, upload, is_grpc }
+        Self { stream, upload }
     }
 
     /// Sends the request, and waits for the head of the response. Takes the call out of `call` when it ends.
@@ -84,10 +83,14 @@ impl Http2Call {
         call: &mut Option<Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Response<UpstreamBody>, StreamError>> {
-        let mut response = Response::new(UpstreamBody::of_http2(None));
+        let mut response = Response::new(UpstreamBody::empty());
         let body = ready!(call.as_mut().map_or(Poll::Pending, |call| call.poll_head(cx, &mut response)));
-        let body = call.take().zip(body?).map(|(call, length)| Http2Body { call, length });
-        (*response.version_mut(), *response.body_mut()) = (Version::HTTP_2, UpstreamBody::of_http2(body));
+        let Some(call) = call.take() else { return Poll::Pending };
+        *response.version_mut() = Version::HTTP_2;
+        *response.body_mut() = match body? {
+            Some(length) => UpstreamBody::of_http2(Http2Body { call, length }, false),
+            None => UpstreamBody::of_http2(Http2Body { call, length: Some(0) }, true),
+        };
         Poll::Ready(Ok(response))
     }
 
@@ -95,6 +98,20 @@ impl Http2Call {
     #[must_use]
     pub fn is_request_sent(&self) -> bool {
         self.upload.is_none()
+    }
+
+    /// Sends the request. Ready when nothing more is sent.
+    pub(in crate::upstream) fn poll_request_end(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.send(cx).is_err() || self.is_request_sent() {
+            return Poll::Ready(());
+        }
+        // The client may be silent when the backend resets the stream.
+        let has_failed = self.stream.with(|session, id| session.watch(id, cx).error.is_some());
+        if has_failed { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    pub(in crate::upstream) fn client_delay_until(&self) -> Option<Instant> {
+        self.upload.as_ref()?.body.client_delay_until()
     }
 
     /// Fills in the head. Returns [`Http2Body::length`] if a body follows.
@@ -109,7 +126,7 @@ impl Http2Call {
             for (status, headers) in stream.response.interim.drain(..) {
                 interim::forward_parsed(status, headers);
             }
-            let Some(status) = stream.response.status.filter(|_| !self.waits_for_upload(stream)) else {
+            let Some(status) = stream.response.status else {
                 return stream
                     .error
                     .map_or(Poll::Pending, |error| Poll::Ready(Err(self.stream.report(error))));
@@ -118,15 +135,6 @@ impl Http2Call {
             (*head.status_mut(), *head.headers_mut()) = (status, std::mem::take(&mut response.headers));
             Poll::Ready(Ok(response.has_body.then(|| response.length())))
         })
-    }
-
-    /// The end of a response ends the client's upload. So a success waits while the backend still wants the request's body. A
-    /// backend says by a reset that it does not (RFC 9113 §8.1). A gRPC call ends with its status.
-    fn waits_for_upload(&self, stream: &Stream) -> bool {
-        let is_uploading = self.upload.is_some() && !self.is_grpc && stream.error.is_none();
-        is_uploading
-            && stream.response.has_all_data()
-            && stream.response.status.is_some_and(|it| it.is_success())
     }
 
     /// Sends as much of the request as the client has sent and the backend takes.
@@ -145,7 +153,12 @@ impl Upload {
     fn poll_end(&mut self, stream: &StreamHandle, cx: &mut Context<'_>) -> Poll<Result<(), StreamError>> {
         loop {
             if !self.piece.is_empty() || self.is_last {
-                if !stream.with(|session, id| session.put_data(id, &mut self.piece, self.is_last)) {
+                let length = self.piece.len();
+                let is_taken = stream.with(|session, id| session.put_data(id, &mut self.piece, self.is_last));
+                if self.piece.len() < length {
+                    self.body.record_progress();
+                }
+                if !is_taken {
                     let has_failed = stream.with(|session, id| session.watch(id, cx).error.is_some());
                     return if has_failed { Poll::Ready(Ok(())) } else { Poll::Pending };
                 }
@@ -195,10 +208,7 @@ impl Http2Body {
     ) -> Poll<Result<FrameAndEnd, StreamError>> {
         let call = &mut self.call;
         call.send(cx)?;
-        let piece = ready!(call.stream.with(|session, id| {
-            let must_wait = !call.is_grpc && call.waits_for_upload(session.watch(id, cx));
-            if must_wait { Poll::Pending } else { session.poll_body(id, cx) }
-        }));
+        let piece = ready!(call.stream.with(|session, id| session.poll_body(id, cx)));
         let (mut frame, is_last) = piece.map_err(|error| call.stream.report(error))?;
         if let Some(data) = frame.as_ref().and_then(Frame::data_ref) {
             self.length = self.length.map(|left| left.saturating_sub(data.len() as u64));
@@ -215,6 +225,10 @@ impl Http2Body {
 
     pub(in crate::upstream) fn is_request_sent(&self) -> bool {
         self.call.is_request_sent()
+    }
+
+    pub(in crate::upstream) fn into_call(self) -> Http2Call {
+        self.call
     }
 
     pub(in crate::upstream) fn counters(&self) -> &NodeConnectionCounters {

@@ -71,7 +71,7 @@ enum End {
 }
 
 /// Starts HTTP/2 on a new connection. Waits for the backend's SETTINGS, which have its limit of streams.
-pub(super) async fn open(lease: ConnectionLease, node: &NodePool) -> Result<Rc<Connection>, Reason> {
+pub(super) async fn open(mut lease: ConnectionLease, node: &NodePool) -> Result<Rc<Connection>, Reason> {
     let connection = Rc::new(Connection {
         session: RefCell::new(ClientSession::new()),
         task: RefCell::default(),
@@ -87,6 +87,7 @@ pub(super) async fn open(lease: ConnectionLease, node: &NodePool) -> Result<Rc<C
         counters: Arc::clone(node.counters()),
     });
     lease.watch_peer();
+    lease.limit_unsent_bytes();
     lease.limit_unacknowledged_time(UNACKNOWLEDGED_TIME_MAX);
     let mut driver = Driver { lease, input: PooledBuffer::none(), connection: Rc::clone(&connection) };
     let handshake = poll_fn(|cx| match driver.poll_end(cx) {

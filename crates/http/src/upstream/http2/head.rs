@@ -1,6 +1,6 @@
 //! Encodes a request's head for HTTP/2 (RFC 9113 §8.2 and §8.3.1).
 
-use http::{HeaderName, HeaderValue, Method, header};
+use http::{HeaderName, HeaderValue, Method};
 use memchr::{memchr, memchr_iter};
 
 use crate::http1::chunked::announced_trailers;
@@ -19,7 +19,6 @@ const OMITTED_FIELDS: [&str; 6] =
 pub struct Http2Head {
     pub(super) block: OutputBuffer,
     pub(super) is_head_request: bool,
-    pub(super) is_grpc: bool,
     /// The fields that are allowed in the trailers.
     pub(super) announced: Vec<HeaderName>,
 }
@@ -68,11 +67,9 @@ impl<F: AddedFields> UpstreamRequest<'_, F> {
         if let Some((name, Some(value))) = changed {
             hpack::put_field(&mut block, name.as_ref(), value.as_bytes());
         }
-        let media_type = parts.headers.get(header::CONTENT_TYPE);
         Some(Http2Head {
             block,
             is_head_request: parts.method == Method::HEAD,
-            is_grpc: media_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc")),
             announced: announced_trailers(&parts.headers),
         })
     }

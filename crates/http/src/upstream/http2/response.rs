@@ -99,11 +99,6 @@ impl IncomingResponse {
         self.status.is_some() || self.interim_count > 0
     }
 
-    /// Whether no more data will arrive.
-    pub(super) fn has_all_data(&self) -> bool {
-        self.is_complete || self.missing == Some(0) || (self.status.is_some() && !self.has_body)
-    }
-
     /// Number of bytes that the reader will get, if the head has said so.
     pub(super) fn length(&self) -> Option<u64> {
         Some(self.missing? + (self.data.len() + self.backlog.len()) as u64)

@@ -24,7 +24,7 @@ use crate::http2::input::{
     ConnectionFault, FieldBlock, FrameReader, PeerSettings, fault, first_number, unpadded,
 };
 use crate::http2::window::ReceiveWindow;
-use crate::upstream::call::FrameAndEnd;
+use crate::upstream::response_body::FrameAndEnd;
 
 /// Maximum number of streams on one connection. The backend may allow fewer.
 const STREAMS_MAX: usize = 1_000;

@@ -90,7 +90,7 @@ impl NodePool {
                 return result;
             }
             self.dials.borrow_mut().mark_late(dial);
-            if !self.idle.borrow().is_empty() {
+            if self.idle_count() > 0 {
                 self.wake(Notify::notify_one);
             }
         }

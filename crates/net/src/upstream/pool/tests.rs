@@ -116,12 +116,47 @@ fn successful_dial_of_one_worker_ends_the_outage_for_all() {
         let add = || pool.pools.add("backend", address, None, None, Arc::default(), Arc::clone(&all_workers));
         let [first, second] = [add(), add()];
         for node in [&first, &second] {
-            assert!(pool.pools.lease(node, Fallback::OwnRule, Duration::MAX).await.is_err());
+            assert!(
+                pool.pools.lease(node, Fallback::OwnRule, Duration::MAX, Resend::Possible).await.is_err()
+            );
             assert_eq!(node.outage(), Some(Reason::UpstreamRefused));
         }
         let _backend = Listener::bind(address, 100);
-        let _lease = pool.pools.lease(&first, Fallback::Fail, Duration::MAX).await.unwrap();
+        let _lease = pool.pools.lease(&first, Fallback::Fail, Duration::MAX, Resend::Possible).await.unwrap();
         assert_eq!(second.outage(), None, "seed {seed}");
+    });
+}
+
+#[test]
+fn request_that_cannot_be_resent_gets_no_connection_that_has_just_carried_an_error() {
+    for_each_seed(async |seed, pool| {
+        let lease =
+            async |resend| pool.pools.lease(&pool.node, Fallback::Fail, Duration::MAX, resend).await.unwrap();
+        lease(Resend::Possible).await.release_after_error(Duration::MAX);
+        assert!(!lease(Resend::Impossible).await.reused, "seed {seed}");
+        let resendable = lease(Resend::Possible).await;
+        assert!(resendable.reused, "seed {seed}");
+        resendable.release_after_error(Duration::MAX);
+
+        sleep(Duration::from_secs(1)).await;
+        pool.pools.set_last_request(Instant::now());
+        assert!(lease(Resend::Impossible).await.reused, "seed {seed}: the backend has kept the connection");
+    });
+}
+
+#[test]
+fn many_errors_cost_few_dials() {
+    for_each_seed(async |seed, pool| {
+        for (resend, dials_max) in [(Resend::Possible, 1), (Resend::Impossible, 32)] {
+            let mut dials = 0;
+            for _ in 0..500 {
+                let lease =
+                    pool.pools.lease(&pool.node, Fallback::Fail, Duration::MAX, resend).await.unwrap();
+                dials += u32::from(!lease.reused);
+                lease.release_after_error(Duration::MAX);
+            }
+            assert!(dials <= dials_max, "seed {seed}: {dials} dials for {resend:?}");
+        }
     });
 }
 
@@ -134,7 +169,7 @@ impl TestPool {
     /// Holds a connection for this time. Returns how long the request has waited for it.
     async fn request(self: Rc<Self>, hold: Duration, time_left: Duration) -> Duration {
         let began = Instant::now();
-        let lease = self.pools.lease(&self.node, Fallback::Fail, time_left).await.unwrap();
+        let lease = self.pools.lease(&self.node, Fallback::Fail, time_left, Resend::Possible).await.unwrap();
         let wait = began.elapsed();
         sleep(hold).await;
         lease.release(Duration::MAX);

@@ -11,7 +11,9 @@ use http_body_util::StreamBody;
 use ringway_dispatch::nodes::Nodes;
 use ringway_dispatch::{AttemptFailure, Node};
 use ringway_http::body::replayable::{AttemptBody, ReplayableBody};
-use ringway_http::upstream::{CONNECTS_PER_NODE_MAX, Fallback, PreparedRequest, UpstreamCall, UpstreamPools};
+use ringway_http::upstream::{
+    CONNECTS_PER_NODE_MAX, Fallback, PreparedRequest, Resend, UpstreamCall, UpstreamPools,
+};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
@@ -85,6 +87,7 @@ impl Side {
             claimed: false,
             pool: self.core.unnamed_pool(),
             deadline: None,
+            resend: Resend::Possible,
             wait_terms: &|| (Fallback::OwnRule, Duration::MAX),
             sent: Cell::new(false),
             response_fault: &response_fault,
@@ -617,7 +620,10 @@ fn given_up_write_that_stays_open_is_not_retransmitted_and_counts_as_unanswered(
         let body = ReplayableBody::new(body, 64 << 10);
         let request = PreparedRequest::new(plain_request(&parts, body.start_attempt())).unwrap();
         let mut call = UpstreamCall::new(
-            side.connections.lease(&side.node.pool, Fallback::OwnRule, Duration::MAX).await.unwrap(),
+            side.connections
+                .lease(&side.node.pool, Fallback::OwnRule, Duration::MAX, Resend::Possible)
+                .await
+                .unwrap(),
             request,
         );
         let (mut node, sent) = (listener.accept().await.unwrap().0, Cell::new(false));
@@ -657,6 +663,7 @@ fn request_counts_as_sent_after_its_first_byte() {
             claimed: false,
             pool: side.core.unnamed_pool(),
             deadline: None,
+            resend: Resend::Possible,
             wait_terms: &|| (Fallback::OwnRule, Duration::MAX),
             sent: Cell::new(false),
             response_fault: &malformed,

@@ -1,7 +1,7 @@
 //! The frames that this side sends, and the request bodies that the service reads.
 
 use std::ops::Deref;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 use bytes::{Buf, Bytes, BytesMut};
 use http_body::{Frame, SizeHint};
@@ -257,6 +257,13 @@ impl Http2Session {
             upload.pieces.clear();
             let bytes = std::mem::take(&mut upload.buffered_bytes);
             self.release_buffered(bytes);
+        }
+        // The task of a response that has been sent waits for this.
+        if let Some(stream) = self.streams.get(id)
+            && stream.is_response_sent
+            && !stream.is_task_done
+        {
+            stream.task.iter().for_each(Waker::wake_by_ref);
         }
     }
 }
