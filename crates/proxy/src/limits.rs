@@ -81,7 +81,8 @@ impl RouteLimits {
                 pool.options.multiplexing.map(|_| CallLimits::new(policy, pool.options.stream_timeouts))
             };
             let limits_in = |pool: usize| {
-                let PoolOptions { total_timeout, head_timeout, .. } = pools[pool].options;
+                let head_timeout = pools[pool].options.head_timeout;
+                let total_timeout = total_timeout_in(&pools[pool].options, policy);
                 let general = UpstreamOptions { total_timeout, head_timeout, ..options.upstream.clone() };
                 let sticky_cookie = sticky_cookie.clone();
                 let other_server =
@@ -146,6 +147,21 @@ impl RouteLimits {
             rewrite: None,
             calls: None,
         }
+    }
+}
+
+/// A pool's total timeout for a route. Unless the operator has set it, it leaves room for the route's own `head`.
+pub(crate) fn total_timeout_in(pool: &PoolOptions, policy: &RoutePolicy) -> Duration {
+    // A program sets the field alone, and no default is shorter than this one.
+    let is_shortened = pool.total_timeout < UpstreamOptions::default().total_timeout;
+    match policy.head_timeout {
+        _ if pool.stream_timeouts.total.is_some() || is_shortened => pool.total_timeout,
+        Some(head) if head.is_zero() => UNLIMITED,
+        Some(head) if head > pool.head_timeout => {
+            let wait = pool.queue.map_or(Duration::ZERO, |queue| queue.time);
+            pool.total_timeout.max(wait + head)
+        }
+        _ => pool.total_timeout,
     }
 }
 

@@ -76,6 +76,7 @@ pub(super) fn of_section(
     routing.ask_former_owner = ask_former_owner(section);
     routing.slow_start = slow_start(section, routing.ask_former_owner.is_some());
     routing.queue = queue(section);
+    super::timeouts::check_queue(section, routing);
     failures(section, &mut routing.failures);
     let given_sources: Vec<_> =
         SOURCES.into_iter().filter_map(|(name, read)| Some((name, read, section.field(name)?))).collect();

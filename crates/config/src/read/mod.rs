@@ -30,6 +30,7 @@ mod sources;
 mod sticky;
 mod store;
 mod tables;
+mod timeouts;
 mod tracing;
 mod upstream_tls;
 
@@ -181,6 +182,7 @@ fn proxy(root: &Section<'_>, environment: Environment<'_>) -> Option<Config> {
     routing.front_door = front_door::of_all(root);
     routing.https_port = network::https_port(root, &network, &edge);
     let backends = backends::read(root, &mut routing);
+    timeouts::raise_defaults(&mut routing);
     routing.headers.plain_backends = has_backends;
     if has_backends && !root.has("outlier", "dead_percent_max") {
         // This process checks the servers itself. So it must use the results even if many servers look dead.
@@ -246,6 +248,9 @@ fn kv(root: &Section<'_>) -> Option<Config> {
     let mut edge = edge::read(root, &network);
     edge::default_health_path(&mut edge, &[]);
     let mut routing = routing::read(root);
+    timeouts::raise_defaults(&mut routing);
+    // A node forwards no gRPC calls.
+    routing.upstream.grpc_timeouts = Default::default();
     routing.upstream.body_idle_timeout = Some(policy::node_idle_timeout(root, &edge));
     routing.zone = node.as_ref().map(|node| node.zone.clone());
     let store = store::read(root);

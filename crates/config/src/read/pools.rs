@@ -75,6 +75,7 @@ fn pool(field: &Field<'_>, general: &RoutingOptions, network: &Network) -> Optio
             backends::of_section(&section, &mut routing, unnamed)
         }
     };
+    super::timeouts::raise_defaults(&mut routing);
     let mut redis = redis::read(&section, cluster.as_ref());
     let (mut cluster, mut backends) = (cluster?, backends?);
     if let Some(options) = &mut redis {

@@ -49,6 +49,7 @@ pub(super) fn routes(
             check_against_earlier(item, route, &routes[..index], options);
             key::check_body(item, route, options, pools);
             other_server::check_spread(item, route, options, pools);
+            super::timeouts::check_route(item, route, options, pools);
         }
     }
     for (index, item) in items.iter().enumerate() {

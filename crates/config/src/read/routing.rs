@@ -8,6 +8,7 @@ use ringway_proxy::{
 };
 
 use super::network::RANGE_PATTERN;
+use super::timeouts;
 use super::{access_log, front_door, upstream_tls};
 use crate::problem::echo;
 use crate::row::{Role, Row};
@@ -23,9 +24,7 @@ const UPGRADES_MAX: usize = 16;
 pub(super) fn read(root: &Section<'_>) -> RoutingOptions {
     let mut options = RoutingOptions::default();
     upstream_rows().read(root, &mut options.upstream);
-    if root.role() == Role::Proxy {
-        limit_calls(root, &mut options.upstream);
-    }
+    timeouts::note_written(root, &mut options.upstream);
     retry_budget_rows().read(root, &mut options.budget);
     hold_rows().read(root, &mut options.hold);
     outlier(root, &mut options);
@@ -52,15 +51,7 @@ pub(super) fn read_of_pool(pool: &Section<'_>, options: &mut RoutingOptions) {
     let upstream =
         upstream_rows().restricted_to(&["total_timeout", "head_timeout", "retries", "protocol", "tls"]);
     upstream.read(pool, &mut options.upstream);
-    limit_calls(pool, &mut options.upstream);
-}
-
-/// Applies the timeouts that the file sets to gRPC calls, too. The defaults would cut quiet streams.
-fn limit_calls(parent: &Section<'_>, upstream: &mut UpstreamOptions) {
-    let timeouts = &mut upstream.grpc_timeouts;
-    timeouts.total =
-        parent.has("upstream", "total_timeout").then_some(upstream.total_timeout).or(timeouts.total);
-    timeouts.head = parent.has("upstream", "head_timeout").then_some(upstream.head_timeout).or(timeouts.head);
+    timeouts::note_written(pool, &mut options.upstream);
 }
 
 fn protocol(upstream: &Section<'_>, options: &mut UpstreamOptions) {
@@ -88,10 +79,12 @@ pub(super) fn upstream_rows() -> Row<UpstreamOptions> {
             .doc("Longest time to make a connection.")
             .because("a backend that takes longer to accept a connection counts as failed"),
         R::time("total_timeout", |o| &mut o.total_timeout, MS..=HOUR)
-            .doc("Longest time for a whole request, attempts and holds included; 504 after it.")
+            .doc("Longest time for a whole request, attempts and holds included; 504 after it. Unless it is set, it \
+                  grows with `head_timeout`, `queue.time` and `hold.time`.")
             .because("a request gets 504 when its time is over, attempts and holds included").commented_out(),
         R::time("head_timeout", |o| &mut o.head_timeout, MS..=HOUR)
-            .doc("Longest wait for the head of one attempt's response.")
+            .doc("Longest wait for the head of one attempt's response. Unless it is set, it grows with \
+                  `total_timeout`.")
             .because("a single attempt must leave time for retries").commented_out(),
         R::time("idle_timeout", |o| &mut o.idle_timeout, MS..=HOUR)
             .doc("An unused connection is closed after this time; keep it below the backends' edge.idle_timeout.")

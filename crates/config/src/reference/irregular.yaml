@@ -87,8 +87,8 @@ routes:
     match: { path: "/events/{channel}" }
     key: { path: channel }
     # Timeouts of this route, each 0s (no limit) to 24h. `total` replaces upstream.total_timeout. `head` replaces
-    # upstream.head_timeout; its default is `total`, if that is set. `idle` replaces edge.body_idle_timeout: the longest
-    # pause of the client or the backend inside a body.
+    # upstream.head_timeout; its default is `total`, if that is set. A total timeout that the file does not set grows
+    # with `head`. `idle` replaces edge.body_idle_timeout: the longest pause of the client or the backend inside a body.
     timeouts: { total: 10m, idle: 1h }
   - name: query
     match: { path: "/query/{table}", method: POST }

@@ -60,3 +60,20 @@ fn post_on_a_read_only_route_is_retried_like_a_get() {
         }
     });
 }
+
+#[test]
+fn head_of_a_route_raises_only_a_total_timeout_that_is_not_set() {
+    run(async {
+        let source = crate::PoolSource::new(Cluster::derived(&[]).feed());
+        let mut pool = crate::PoolOptions::new(source, &RoutingOptions::default());
+        let total_with = |pool: &crate::PoolOptions, seconds| {
+            let policy =
+                RoutePolicy { head_timeout: Some(Duration::from_secs(seconds)), ..RoutePolicy::default() };
+            crate::limits::total_timeout_in(pool, &policy).as_secs()
+        };
+        let unlimited = crate::limits::UNLIMITED.as_secs();
+        assert_eq!([5, 60, 0].map(|seconds| total_with(&pool, seconds)), [15, 60, unlimited]);
+        pool.stream_timeouts.total = Some(pool.total_timeout);
+        assert_eq!([5, 60, 0].map(|seconds| total_with(&pool, seconds)), [15; 3]);
+    });
+}
