@@ -1,12 +1,15 @@
 //! A firm moves there and back while its people write, movers are killed, and a proxy loses the table.
 
 use std::collections::BTreeSet;
+use std::fs;
+use std::io::Write as _;
+use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::firms::{COPY, FIRM, FirmProxy, Firms, outcome};
+use super::firms::{COPY, FIRM, FirmProxy, Firms, NEIGHBOUR, outcome};
 use crate::support::restart::Successor;
-use crate::support::{Client, Finally, Process, eventually, pause, timed};
+use crate::support::{Client, Finally, Process, addr_of, eventually, pause, timed, wait_for};
 
 /// The environment variable with the number of moves. `cargo xtask long key-moves` sets it.
 const MOVES: &str = "RINGWAY_MOVES";
@@ -55,6 +58,26 @@ fn hot_restart_at_any_step_of_a_move_loses_no_write_and_fails_no_request() {
         stored.sort();
         assert_eq!(stored, written);
     }
+}
+
+#[test]
+#[ignore = "a part of `cargo xtask long restarts`"]
+fn hot_restart_leaves_no_old_process_that_refuses_a_move_to_a_new_pool() {
+    let firms = Firms::in_etcd();
+    let proxy = firms.proxy("one");
+    let mut download = TcpStream::connect(addr_of(&proxy.proxy.url)).unwrap();
+    write!(download, "GET /half HTTP/1.1\r\nHost: a\r\nX-Firm: {NEIGHBOUR}\r\n\r\n").unwrap();
+    download.peek(&mut [0]).unwrap();
+    let file = firms.dir.path().join("one/proxy.yaml");
+    let text = fs::read_to_string(&file).unwrap();
+    let south = text.lines().find(|line| line.starts_with("  south:")).unwrap();
+    fs::write(&file, text.replace(south, &format!("{south}\n{}", south.replace("south", "west")))).unwrap();
+
+    let _new = Successor::at(&proxy.proxy.admin);
+    wait_for(Duration::from_secs(11));
+    let (code, printed) = firms.run_mover(&proxy, "west", &[], "true");
+    assert_eq!(code, 0, "{printed}");
+    assert!(proxy.status().contains("old process"));
 }
 
 fn check_moves(firms: &Firms) {

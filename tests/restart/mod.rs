@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic names the line that failed")]
 
+mod old_processes;
 mod under_load;
 
 use std::fs;

@@ -68,6 +68,8 @@ pub struct AdminSources {
     pub reloader: Option<Arc<dyn ConfigReloader>>,
     /// Replaces the process; only in `ringway proxy`.
     pub restart: Option<RestartHandle>,
+    /// The processes that hot restarts have replaced, and that still run.
+    pub old_processes: Arc<dyn Fn() -> Vec<crate::api::OldProcessView> + Send + Sync>,
     /// Recent events.
     pub events: EventLog,
     /// Spreads orders to the other members; `None` with listed backends.
@@ -113,6 +115,7 @@ impl AdminSources {
             has_tls: false,
             reloader: None,
             restart: None,
+            old_processes: Arc::new(Vec::new),
             events,
             member,
             group,

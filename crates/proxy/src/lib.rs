@@ -168,8 +168,8 @@ pub use router::{ClusterFeed, Router, RouterError, Routers};
 pub use session::{LogPosition, LogPositionError};
 pub use sticky::{SameSite, StickyCookie, StickySession};
 pub use table::{
-    Directory, DirectoryQuestion, HeldRow, PoolByKey, PoolExplanation, PoolPattern, PoolPatternError,
-    TableOptions, TableSource, Unlisted,
+    Directory, DirectoryQuestion, DirectoryRow, HeldRow, PoolByKey, PoolExplanation, PoolPattern,
+    PoolPatternError, TableOptions, TableSource, Unlisted,
 };
 pub use template::{HostPattern, PathTemplate, TemplateError};
 pub use tls_renewer::TlsRenewer;

@@ -229,7 +229,12 @@ impl Proxy {
     /// Stops accepting connections and waits for requests in flight, at most for `drain`. Then closes the remaining
     /// connections and writes the rest of the access log.
     pub async fn shutdown(self, drain: Duration) -> DrainOutcome {
-        let outcome = self.edge.shutdown(drain).await;
+        self.shutdown_or(drain, std::future::pending()).await
+    }
+
+    /// [`Self::shutdown`] that closes the connections earlier if `cut_off` completes.
+    pub async fn shutdown_or(self, drain: Duration, cut_off: impl Future<Output = ()>) -> DrainOutcome {
+        let outcome = self.edge.shutdown_or(drain, cut_off).await;
         if let Some(log) = self.routers.access_log() {
             log.close().await;
         }

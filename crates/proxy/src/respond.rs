@@ -262,6 +262,7 @@ impl RouterCore {
             interruption: Some(Box::pin(interruption)),
             has_received,
             closing_spread: MOVE_SPREAD,
+            outlasts_restart: keeps_streams,
             permit,
         });
         let Some(handshake) = handshake else {

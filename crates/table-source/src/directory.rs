@@ -10,7 +10,7 @@ use http::header::AUTHORIZATION;
 use http::{Request, Response, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use ringway_backends::HttpConnection;
-use ringway_proxy::{Directory, DirectoryQuestion, TableSource};
+use ringway_proxy::{Directory, DirectoryQuestion, DirectoryRow, TableSource};
 use ringway_table::{DirectoryAnswer, Key, shown};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep, timeout};
@@ -107,6 +107,19 @@ impl AskedTable {
     #[must_use]
     pub fn start(table: String, options: DirectoryOptions, pools: Arc<BTreeSet<String>>) -> Self {
         let directory = Directory::new(options.limits, options.timeout);
+        Self::start_with(table, options, pools, directory)
+    }
+
+    /// [`Self::start`] with the rows of another process. A key whose pool is gone is asked for again.
+    #[must_use]
+    pub fn start_with_rows(
+        table: String,
+        options: DirectoryOptions,
+        pools: Arc<BTreeSet<String>>,
+        mut rows: Vec<DirectoryRow>,
+    ) -> Self {
+        rows.retain(|row| pools.contains(&*row.pool));
+        let directory = Directory::with_rows(rows, options.limits, options.timeout);
         Self::start_with(table, options, pools, directory)
     }
 

@@ -89,6 +89,15 @@ impl AnswerCache {
         cache
     }
 
+    /// Each key with its pool and the time of that answer. The keys that were used lately come last.
+    pub fn pools(&self) -> impl Iterator<Item = (&Key, &Arc<str>, Duration)> {
+        let entries = self.with_pool.older.iter().chain(&self.with_pool.recent);
+        entries.filter_map(|(key, entry)| match &entry.answer {
+            DirectoryAnswer::Pool(pool) => Some((key, pool, entry.answered_at)),
+            DirectoryAnswer::Unlisted | DirectoryAnswer::Failed => None,
+        })
+    }
+
     /// The pool of a key has failed a request. Returns whether the directory should be asked: once in [`RETRY_PAUSE`].
     pub fn doubt(&mut self, key: &[u8], now: Duration) -> bool {
         let has_just_failed = self.without_pool.get(key).is_some_and(|entry| now < entry.refresh_at);

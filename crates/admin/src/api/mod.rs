@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::findings::{CauseView, FindingView, Level, ProtocolView};
 pub use self::pools::{
-    LookupView, MissingPoolView, PlaceView, PoolExplanationView, PoolView, PoolsView, RowView, TableRowsView,
-    TableView, UnlistedView,
+    LookupView, MissingPoolView, OldProcessView, PlaceView, PoolExplanationView, PoolView, PoolsView,
+    RowView, TableRowsView, TableView, UnlistedView,
 };
 
 /// `/v1/map`: settings, nodes, and the number of partitions that each node owns.

@@ -46,6 +46,24 @@ pub struct PoolsView {
     /// The tables that say in which pool a key lives, by name.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub tables: Vec<TableView>,
+    /// The processes that hot restarts have replaced, and that still finish requests. The oldest is first.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub old_processes: Vec<OldProcessView>,
+}
+
+/// A process that a hot restart has replaced.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OldProcessView {
+    /// Its process id.
+    pub pid: u32,
+    /// Its version.
+    pub version: String,
+    /// When it was replaced, in milliseconds since 1970.
+    pub replaced_at_ms: u64,
+    /// When it cuts off its remaining connections, in milliseconds since 1970.
+    pub ends_at_ms: u64,
+    /// Its `edge.drain_time`, in milliseconds. It has this long once it is told to stop.
+    pub drain_ms: u64,
 }
 
 /// A table that says in which pool a key lives.

@@ -129,6 +129,7 @@ pub(crate) fn pools(state: &AdminState) -> PoolsView {
         failures,
         warnings,
         tables,
+        old_processes: (sources.old_processes)(),
     }
 }
 

@@ -85,7 +85,14 @@ pub(super) fn rows() -> Row<EdgeOptions> {
             .because("further requests of a worker get 503 at once instead of making all of them slow"),
         R::time("drain_time", |o| &mut o.drain_time, Duration::ZERO..=HOUR)
             .doc("Requests under way get this long to finish at shutdown.")
-            .because("requests under way get this long to finish at shutdown; 0s cuts them off"),
+            .because("requests under way get this long to finish at shutdown; 0s cuts them off")
+            .commented_out(),
+        R::time("restart_drain_time", |o| &mut o.restart_drain_time, Duration::ZERO..=DAY)
+            .doc("Requests under way get this long to finish in the old process of a hot restart. If the file sets only \
+                  `drain_time`, that value applies here, too.")
+            .because("the old process of a hot restart ends after this time, and cuts off its transfers")
+            .commented_out()
+            .only(Role::Proxy),
         // Nodes get their connections from routers, which send no PROXY header, and which learn from the node itself
         // that it stops.
         R::value("proxy_protocol", proxy_protocol)
@@ -124,6 +131,9 @@ pub(super) fn read(root: &Section<'_>, network: &Network) -> EdgeOptions {
     let mut edge = EdgeOptions { listen, listen_also, listen_plain, listen_socket, ..EdgeOptions::default() };
     edge.tls = tls(root);
     let Some(section) = rows().read(root, &mut edge) else { return edge };
+    if root.role() == Role::Proxy && section.has("", "drain_time") && !section.has("", "restart_drain_time") {
+        edge.restart_drain_time = edge.drain_time;
+    }
     if let Err(error) = edge.validate() {
         section
             .refuse(error.option, format!("is {}", error.found))

@@ -49,7 +49,7 @@ pub use options::{
 };
 pub use ringway_net::edge::{
     Accepted, BindError, DrainOutcome, Listener, ListenerOptions, Protocol, WorkerFailure, WorkerId,
-    check_address, check_addresses, handover,
+    check_address, check_addresses, handover, silent_grace,
 };
 
 /// The request handler. Each worker makes one in its own thread, so a service need be neither `Send` nor `Sync`.
@@ -324,6 +324,11 @@ impl Edge {
     /// abandoned, with an error in the log.
     pub async fn shutdown(self, drain: Duration) -> DrainOutcome {
         self.workers.shutdown(drain).await
+    }
+
+    /// [`Self::shutdown`] that cuts the connections off earlier if `cut_off` completes.
+    pub async fn shutdown_or(self, drain: Duration, cut_off: impl Future<Output = ()>) -> DrainOutcome {
+        self.workers.shutdown_or(drain, cut_off).await
     }
 }
 

@@ -98,6 +98,8 @@ pub struct EdgeOptions {
     pub accept_grace: Duration,
     /// How long requests in flight may take to finish at shutdown. Default: 60 s (linkerd 120 s, Envoy 600 s).
     pub drain_time: Duration,
+    /// The same for a process that a hot restart has replaced. Nothing waits for its end. Default: 1 h.
+    pub restart_drain_time: Duration,
 }
 
 impl Default for EdgeOptions {
@@ -127,6 +129,7 @@ impl Default for EdgeOptions {
             concurrency_max: 4_096,
             accept_grace: Duration::ZERO,
             drain_time: Duration::from_secs(60),
+            restart_drain_time: Duration::from_secs(3_600),
         }
     }
 }

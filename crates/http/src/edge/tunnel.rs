@@ -137,7 +137,7 @@ impl OpenTunnel {
             self.idle.as_mut().reset(until);
         }
         if self.closing.is_none() {
-            let end = if is_finishing {
+            let end = if is_finishing && self.node.ends_in_drain() {
                 TunnelEnd::Drained
             } else {
                 ready!(self.node.poll_withdrawal(cx));

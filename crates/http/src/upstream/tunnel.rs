@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use ringway_net::edge::handover::{self, Role};
 use tokio::io::AsyncWrite as _;
 
 use crate::http1::buffers::PooledBuffer;
@@ -72,6 +73,8 @@ pub struct TunnelTerms {
     /// When one cause closes many tunnels, such as a node that leaves, each closes after a random delay of up to this
     /// length. So the clients do not all reconnect at once.
     pub closing_spread: Duration,
+    /// The tunnel stays in the old process of a hot restart, until that process ends.
+    pub outlasts_restart: bool,
     /// Counts the tunnel.
     pub permit: TunnelPermit,
 }
@@ -97,6 +100,12 @@ impl Tunnel {
     /// [`TunnelTerms::closing_spread`].
     pub(crate) fn closing_spread(&self) -> Duration {
         self.terms.as_ref().map_or(Duration::ZERO, |terms| terms.closing_spread)
+    }
+
+    /// Whether the drain of this process ends the tunnel.
+    pub(crate) fn ends_in_drain(&self) -> bool {
+        let outlasts_restart = self.terms.as_ref().is_some_and(|terms| terms.outlasts_restart);
+        !outlasts_restart || handover::role() != Role::Replaced
     }
 
     /// Ready once, when the router withdraws the tunnel.

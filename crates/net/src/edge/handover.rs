@@ -12,6 +12,9 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 /// Sockets by name. The names pass between releases, so they must not change.
 pub type NamedSockets = BTreeMap<String, Vec<OwnedFd>>;
@@ -31,6 +34,7 @@ pub enum Role {
 
 struct Registry {
     role: Role,
+    replaced_at: Option<Instant>,
     /// The predecessor's sockets that no listener has taken.
     inherited: NamedSockets,
     /// Duplicates of the sockets in use.
@@ -49,6 +53,12 @@ pub fn role() -> Role {
     registry().role
 }
 
+/// The time since a successor has taken over.
+#[must_use]
+pub fn replaced_for() -> Option<Duration> {
+    registry().replaced_at.map(|at| at.elapsed())
+}
+
 /// Whether the sockets, and the files that name them, belong to another process.
 #[must_use]
 pub fn has_other_owner() -> bool {
@@ -59,6 +69,7 @@ pub fn has_other_owner() -> bool {
 pub fn set_role(role: Role) {
     let mut registry = registry();
     registry.role = role;
+    registry.replaced_at = (role == Role::Replaced).then(Instant::now);
     registry.inherited.clear();
     if role != Role::Owner {
         registry.offered.clear();
@@ -124,7 +135,11 @@ pub(super) fn overlaps_inherited(address: SocketAddr) -> bool {
 }
 
 fn registry() -> MutexGuard<'static, Registry> {
-    static REGISTRY: Mutex<Registry> =
-        Mutex::new(Registry { role: Role::Final, inherited: BTreeMap::new(), offered: BTreeMap::new() });
+    static REGISTRY: Mutex<Registry> = Mutex::new(Registry {
+        role: Role::Final,
+        replaced_at: None,
+        inherited: BTreeMap::new(),
+        offered: BTreeMap::new(),
+    });
     REGISTRY.lock().unwrap_or_else(PoisonError::into_inner)
 }

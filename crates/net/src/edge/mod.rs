@@ -359,12 +359,28 @@ impl Workers {
     ///
     /// The listening sockets are closed first. A worker that does not react to the order to stop is abandoned, with an
     /// error in the log.
-    pub async fn shutdown(mut self, drain: Duration) -> DrainOutcome {
+    pub async fn shutdown(self, drain: Duration) -> DrainOutcome {
+        self.shutdown_or(drain, std::future::pending()).await
+    }
+
+    /// [`Self::shutdown`] that cuts the connections off earlier if `cut_off` completes.
+    pub async fn shutdown_or(mut self, drain: Duration, cut_off: impl Future<Output = ()>) -> DrainOutcome {
         let deadline = Instant::now() + drain;
         let _ = self.command.send(WorkerCommand::Drain { deadline });
+        let mut workers_are_stuck = std::pin::pin!(async {
+            if timeout_at(deadline, cut_off).await.is_ok() {
+                let _ = self.command.send(WorkerCommand::Stop);
+            }
+            tokio::time::sleep(STOP_GRACE).await;
+        });
         let mut total = DrainOutcome::default();
         for exited in 0..self.threads.len() {
-            let Ok(Some(exit)) = timeout_at(deadline + STOP_GRACE, self.exits.recv()).await else {
+            let exit = tokio::select! {
+                biased;
+                exit = self.exits.recv() => exit,
+                () = &mut workers_are_stuck => None,
+            };
+            let Some(exit) = exit else {
                 tracing::error!(
                     purpose = self.purpose,
                     stuck = self.threads.len() - exited,

@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ringway_http::edge::handover::{self, Role};
 use ringway_http::upstream::Withdrawal;
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -29,6 +30,8 @@ pub(super) struct Stream {
     /// The streams of a proxy that stops end after different delays, so that their clients do not return all at once.
     drain_delay: Duration,
     drain: Option<Pin<Box<Sleep>>>,
+    /// The route has `follow_key: false`.
+    outlasts_restart: bool,
     /// Set once the stream must end.
     grace: Option<Pin<Box<Sleep>>>,
     /// Before this time, the stream may be a short call that ends by itself.
@@ -55,6 +58,7 @@ impl Stream {
             has_received,
             drain_delay: MOVE_SPREAD * (core.dispatcher.random_word() % 1_000) as u32 / 1_000,
             drain: None,
+            outlasts_restart: exchange.limits.keeps_streams,
             grace: None,
             is_long_at: Instant::now() + GRACE,
             cursor: MessageCursor::default(),
@@ -62,6 +66,9 @@ impl Stream {
     }
 
     pub(super) fn begin_drain(&mut self) {
+        if self.outlasts_restart && handover::role() == Role::Replaced {
+            return;
+        }
         self.drain.get_or_insert_with(|| Box::pin(sleep(self.drain_delay)));
     }
 

@@ -53,6 +53,17 @@ pub struct DirectoryQuestion {
     answers: Arc<Answers>,
 }
 
+/// A key whose pool a directory has named.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DirectoryRow {
+    /// The key.
+    pub key: Key,
+    /// The name of its pool.
+    pub pool: Arc<str>,
+    /// The time since the directory has named the pool.
+    pub age: Duration,
+}
+
 /// The answer to a question, once it has one.
 #[derive(Debug, Clone)]
 pub(crate) struct PendingAnswer(AnswerReceiver);
@@ -75,6 +86,40 @@ impl Directory {
         let Answers { shards, hasher, origin, .. } = &*self.answers;
         let caches = shards.iter().map(|shard| lock(shard).cache.with_limits(limits_of_shard(limits)));
         Self::of_caches(caches, hasher.clone(), *origin, timeout)
+    }
+
+    /// [`Self::new`] for a directory that begins with the [rows](Self::rows) of another process. Each row keeps its age, so
+    /// that the refreshes do not come all at once.
+    #[must_use]
+    pub fn with_rows(
+        rows: Vec<DirectoryRow>,
+        limits: AnswerLimits,
+        timeout: Duration,
+    ) -> (Self, mpsc::Receiver<DirectoryQuestion>) {
+        let now = Instant::now();
+        let origin = now.checked_sub(limits.keep).unwrap_or(now);
+        let caches = (0..SHARDS).map(|_| AnswerCache::new(limits_of_shard(limits)));
+        let (directory, questions) = Self::of_caches(caches, RandomState::new(), origin, timeout);
+        for DirectoryRow { key, pool, age } in rows {
+            if let Some(answered_at) = (now - origin).checked_sub(age) {
+                directory.answers.shard(&key).cache.insert(&key, DirectoryAnswer::Pool(pool), answered_at);
+            }
+        }
+        (directory, questions)
+    }
+
+    /// All keys whose pool is known.
+    #[must_use]
+    pub fn rows(&self) -> Vec<DirectoryRow> {
+        let now = self.answers.origin.elapsed();
+        let mut rows = Vec::new();
+        for shard in &self.answers.shards {
+            for (key, pool, answered_at) in lock(shard).cache.pools() {
+                let age = now.saturating_sub(answered_at);
+                rows.push(DirectoryRow { key: key.clone(), pool: Arc::clone(pool), age });
+            }
+        }
+        rows
     }
 
     fn of_caches(

@@ -20,7 +20,7 @@ use ringway_table::{DirectoryAnswer, Table, Target, Version, pool_by_hash};
 
 use crate::options::{RouteError, RoutingOptions};
 
-pub use directory::{Directory, DirectoryQuestion};
+pub use directory::{Directory, DirectoryQuestion, DirectoryRow};
 pub use open_requests::HeldRow;
 pub(crate) use open_requests::OpenRequest;
 pub use source::TableSource;

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use ringway_admin::api::{
     BackendsView, CauseView, ClaimsView, FindingView, HereView, Level, MapView, MembersView, MoveRow,
-    NodeView, PoolView, PoolsView, TableView, WaitingView,
+    NodeView, OldProcessView, PoolView, PoolsView, TableView, WaitingView,
 };
 use ringway_admin::client::AdminClient;
 use ringway_admin::diagnosis::{Facts, NodeFacts, causes, diagnose};
 use ringway_admin::hot::HotView;
 use ringway_admin::reports::{NodeReports, add_up_waiting, clock_offset_ms, fetch_reports};
-use ringway_admin::text::{bytes, printable, table, with_warming};
+use ringway_admin::text::{bytes, printable, seconds, table, with_warming};
 use ringway_control::Impairment;
 use ringway_member::clock::{Clock, wall_generation};
 use ringway_reason::finding::Code;
@@ -63,6 +63,9 @@ struct Status {
     /// The tables that say in which pool a key lives.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     tables: Vec<TableView>,
+    /// The processes that hot restarts have replaced, and that still finish requests.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    old_processes: Vec<OldProcessView>,
 }
 
 /// A storage cluster, a list of backends or one pool.
@@ -236,6 +239,7 @@ impl Status {
             cluster,
             pools: view.pools,
             tables: view.tables,
+            old_processes: view.old_processes,
         }
     }
 }
@@ -291,12 +295,24 @@ fn render(status: &Status) -> String {
         out.extend(warming.map(|(id, percent)| format!("pool {name}: {id} is warming, {percent} %\n")));
         out.extend(notes.iter().map(|note| format!("pool {name}: {}\n", printable(note))));
     }
+    out.extend(status.old_processes.iter().map(|process| render_old_process(process, wall_generation())));
     for CauseView { summary, effects, .. } in &status.causes {
         let level = if summary.is_problem() { "NOT OK" } else { "warning" };
         out += &format!("{level}: {}\n", printable(&summary.to_string()));
         out.extend(effects.iter().map(|effect| format!("  effect: {}\n", printable(effect))));
     }
     if status.ok { out + "ok\n" } else { out }
+}
+
+fn render_old_process(process: &OldProcessView, now_ms: u64) -> String {
+    let duration = |from: u64, to: u64| seconds(Duration::from_millis(to.saturating_sub(from)).as_secs_f64());
+    format!(
+        "old process {} ({}), replaced {} ago, finishes its requests and ends within {}\n",
+        process.pid,
+        printable(&process.version),
+        duration(process.replaced_at_ms, now_ms),
+        duration(now_ms, process.ends_at_ms)
+    )
 }
 
 fn render_cluster(Cluster { members, map, nodes, hot }: &Cluster) -> String {

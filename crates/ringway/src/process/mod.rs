@@ -38,7 +38,7 @@ use ringway_proxy::edge::{EdgeOptions, WorkerFailure, handover};
 use ringway_topology::{Health, NodeId};
 use serde::Serialize;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::exit::Failure;
 use ready_file::ReadyFile;
@@ -107,7 +107,7 @@ async fn worker_failure(mut failure: watch::Receiver<Option<WorkerFailure>>) -> 
 }
 
 /// A running process, as [`run`] watches it.
-pub(crate) trait RunningProcess {
+pub(crate) trait RunningProcess: Sized {
     /// The addresses for `--ready-file`.
     fn addresses(&self) -> Addresses;
     /// Whether the process is ready to serve.
@@ -134,6 +134,10 @@ pub(crate) trait RunningProcess {
     fn stop_time_max(&self) -> Duration;
     /// Finishes requests, leaves the gossip group and closes the store.
     fn stop(self) -> impl Future<Output = ()>;
+    /// [`Self::stop`] for a process that may have been replaced. Its [`Self::stop_time_max`] then begins with `order`.
+    fn stop_after(self, _order: impl Future<Output = ()>) -> impl Future<Output = ()> {
+        self.stop()
+    }
 }
 
 /// The addresses of a process.
@@ -239,16 +243,26 @@ pub(crate) async fn run<R: RunningProcess>(
             keep_accepting(accept_grace, &running, &mut signals).await;
         }
     }
+    let has_signal = Notify::new();
     let second_signal = async {
         // A service manager's stop also reaches a replaced process, whose requests may finish, too.
         if handover::has_other_owner() && !is_signalled {
             let signal = signals.next().await;
             tracing::info!(%signal, "this process is replaced, and drains; another signal skips the wait");
         }
+        has_signal.notify_one();
         signals.next().await
     };
+    let order_to_stop = async {
+        tokio::select! {
+            () = has_signal.notified() => {}
+            () = restarts.until_told_to_stop() => {
+                tracing::info!("this process is replaced, and must stop: its requests have `edge.drain_time` left");
+            }
+        }
+    };
     tokio::select! {
-        () = running.stop() => tracing::info!("stopped"),
+        () = running.stop_after(order_to_stop) => tracing::info!("stopped"),
         signal = second_signal => tracing::warn!(%signal, "stopped without waiting for requests in flight"),
     }
     outcome.map(|()| ExitCode::SUCCESS).map_err(Failure::from)

@@ -5,16 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use ringway_admin::api::OldProcessView;
 use ringway_admin::demo::DemoHandle;
 use ringway_admin::events::EventLog;
 use ringway_admin::{Admin, AdminSources, PoolSet as _};
 use ringway_config::{GroupSettings, ProxyConfig};
 use ringway_control::{Readiness, servers};
+use ringway_member::clock::wall_generation;
 use ringway_member::{Goodbye, Member};
-use ringway_proxy::edge::check_addresses;
 use ringway_proxy::edge::handover::{self, Role};
+use ringway_proxy::edge::{EdgeOptions, check_addresses, silent_grace};
 use ringway_proxy::metrics::{Metrics, RegisterError};
 use ringway_proxy::{ClaimHints, Proxy};
+use ringway_table::row_move::PoolAnswer;
 use ringway_table_source::TableContext;
 use tokio::sync::watch;
 
@@ -28,6 +31,7 @@ use super::reload::{ConfigFile, ReloadableParts, Reloader};
 use super::restart::RestartStatus;
 use super::restart::baseline::Baseline;
 use super::restart::channel::Inheritance;
+use super::restart::old_processes::OldProcesses;
 use super::span_exporter::SpanExporter;
 use super::tables::Tables;
 use super::{
@@ -45,6 +49,7 @@ pub(crate) struct RunningProxy {
     scheme: &'static str,
     accept_grace: Duration,
     drain_time: Duration,
+    restart_drain_time: Duration,
     proxy: Proxy,
     certificates: Arc<Certificates>,
     cluster: FollowedCluster,
@@ -68,7 +73,7 @@ pub(crate) async fn start(
     config: ProxyConfig,
     file: Option<ConfigFile>,
     demo: Option<DemoHandle>,
-    inheritance: Option<Inheritance>,
+    mut inheritance: Option<Inheritance>,
 ) -> anyhow::Result<RunningProxy> {
     let ProxyConfig {
         cluster: settings,
@@ -147,19 +152,23 @@ pub(crate) async fn start(
     proxy.routing.pools = followed_pools.options(&pools);
     first_lists_read(followed_pools.set(pools)).await;
     let baseline = || Baseline::of(&cluster, &followed_pools, &followed_tables);
-    if let Some(old) = &inheritance {
+    let mut old_processes = OldProcesses::default();
+    if let Some(old) = &mut inheritance {
+        old_processes = OldProcesses::inherit(std::mem::take(&mut old.old_processes));
+        old.directories.keys().for_each(|table| old.baseline.note_inherited_rows(table));
+        followed_tables.inherit(std::mem::take(&mut old.directories));
         tokio::select! {
             result = old.baseline.wait_until_met(baseline) => result?,
             error = cluster.failure() => return Err(error),
         }
     }
-    let restarts = RestartStatus::new(events.events.clone(), &metrics)?;
+    let restarts = RestartStatus::new(events.events.clone(), old_processes.clone(), &metrics)?;
     observe_lists(&metrics, &cluster, &followed_pools, Arc::clone(&data_plane))?;
     let spans = SpanExporter::new(id.to_string(), &metrics)?;
     proxy.routing.tracing = spans.prepare(tracing.as_ref()).context("the exporter of spans")?;
     spans.set(tracing);
     proxy.routing.zone = router.zone;
-    let (accept_grace, drain_time) = (proxy.edge.accept_grace, proxy.edge.drain_time);
+    let EdgeOptions { accept_grace, drain_time, restart_drain_time, .. } = proxy.edge;
     let scheme = scheme(&proxy.edge);
     // Last, because a proxy that has registered at a table must leave it again. A table that cannot be read costs its own
     // requests alone, and has logged the problem.
@@ -207,6 +216,7 @@ pub(crate) async fn start(
     let reload = file.map(|file| Reloader::new(file, parts, &metrics));
     sources.reloader = reload.transpose()?.map(|reloader| Arc::new(reloader) as _);
     sources.restart = demo.is_none().then(|| restarts.handle.clone());
+    sources.old_processes = Arc::new(move || old_processes.views());
     (sources.demo, sources.unserved) = (demo, unserved);
     certificates.show_in(&mut sources);
     let exporter = Arc::clone(&spans);
@@ -221,6 +231,7 @@ pub(crate) async fn start(
         scheme,
         accept_grace,
         drain_time,
+        restart_drain_time,
         proxy,
         certificates,
         cluster,
@@ -240,7 +251,13 @@ pub(super) fn table_context(pools: &Arc<Pools>, events: EventLog) -> TableContex
         process: format!("{}:{}", host_name(), std::process::id()),
         check_pool: Arc::new(move |name| {
             let pools = Arc::clone(&pools);
-            Box::pin(async move { pools.check(&name).await })
+            Box::pin(async move {
+                // Such a process takes no reload, and may lack the pool. It only has to finish its open requests.
+                if handover::replaced_for().is_some_and(|time| time > silent_grace()) {
+                    return PoolAnswer::Ready;
+                }
+                pools.check(&name).await
+            })
         }),
         add_event: Arc::new(move |kind, subject, text| events.add(kind, subject, text)),
     }
@@ -288,17 +305,36 @@ impl RunningProxy {
         self.members().next().map(|_| self.id.clone())
     }
 
-    pub(super) fn inheritance(&self) -> Inheritance {
+    pub(super) async fn inheritance(&self) -> anyhow::Result<Inheritance> {
+        let tables = Arc::clone(&self.tables);
+        let directories = tokio::task::spawn_blocking(move || tables.directory_rows()).await?;
         let baseline = Baseline::of(&self.cluster, &self.pools, &self.tables);
-        Inheritance {
+        let mut old_processes = self.restarts.old_processes.views();
+        old_processes.push(self.as_old_process());
+        Ok(Inheritance {
             id: self.id.clone(),
             baseline: baseline.without_keyless_pools(&self.proxy.reloader().routing()),
+            directories,
+            old_processes,
+        })
+    }
+
+    /// This process, as a successor shows it.
+    fn as_old_process(&self) -> OldProcessView {
+        let now_ms = wall_generation();
+        OldProcessView {
+            pid: std::process::id(),
+            version: VERSION.to_owned(),
+            replaced_at_ms: now_ms,
+            ends_at_ms: now_ms + self.restart_drain_time.as_millis() as u64,
+            drain_ms: self.drain_time.as_millis() as u64,
         }
     }
 
     /// Leaves admin requests and gossip to a successor with this [`Self::member_id`].
     pub(super) async fn hand_over(&self, successor: Option<&str>) {
         self.admin.stop_accepting();
+        self.restarts.old_processes.hand_over();
         for member in self.members() {
             member
                 .hand_over(if successor == Some(&self.id) { Goodbye::Vanish } else { Goodbye::Leave })
@@ -306,8 +342,9 @@ impl RunningProxy {
         }
     }
 
-    /// Begins to gossip, after the predecessor's [`Self::hand_over`].
+    /// Bounds the old processes and begins to gossip, after the predecessor's [`Self::hand_over`].
     pub(super) async fn take_over(&self) {
+        self.restarts.old_processes.stop_oldest();
         for member in self.members() {
             member.take_over().await;
         }
@@ -353,6 +390,7 @@ impl RunningProcess for RunningProxy {
     fn announce_stop(&self) -> Duration {
         self.admin.drain();
         self.proxy.announce_stop();
+        self.restarts.old_processes.stop_all();
         self.accept_grace
     }
 
@@ -360,8 +398,18 @@ impl RunningProcess for RunningProxy {
         self.drain_time
     }
 
-    /// Lets requests in flight finish before it leaves the cluster, because they may need the map.
     async fn stop(self) {
+        self.stop_after(std::future::ready(())).await;
+    }
+
+    /// Lets requests in flight finish before it leaves the cluster, because they may need the map.
+    async fn stop_after(self, order: impl Future<Output = ()>) {
+        let is_replaced = handover::role() == Role::Replaced;
+        let time_max = if is_replaced { self.restart_drain_time } else { self.drain_time };
+        let cut_off = async {
+            order.await;
+            tokio::time::sleep(self.drain_time).await;
+        };
         let admin = async {
             if handover::has_other_owner() {
                 self.admin.stop_accepting();
@@ -372,7 +420,7 @@ impl RunningProcess for RunningProxy {
             }
         };
         let admin = tokio::time::timeout(self.drain_time.max(ADMIN_DRAIN_TIME_MIN), admin);
-        let _ = tokio::join!(admin, self.proxy.shutdown(self.drain_time));
+        let _ = tokio::join!(admin, self.proxy.shutdown_or(time_max, cut_off));
         self.tables.stop().await;
         self.cluster.leave().await;
         if let Some(group) = self.group {

@@ -30,7 +30,8 @@ pub(crate) struct Baseline {
     /// Each list and table by its section, with the reason if it serves no request.
     parts: BTreeMap<String, Option<String>>,
     lists: BTreeMap<String, List>,
-    /// The directories that are down while their rows are in use, with the reason.
+    /// The directories that are down while their rows are in use, with the reason. A release that passes on no rows, or
+    /// takes none, cannot be restarted then.
     stale_directories: BTreeMap<String, String>,
     /// The backends whose last health check has failed, and those without a check so far.
     down: BTreeSet<String>,
@@ -88,6 +89,11 @@ impl Baseline {
             of_pool.map(|route| route.key != KeySource::Unkeyed).max() != Some(false)
         });
         self
+    }
+
+    /// Records that the new process has got the rows of this table's directory.
+    pub(crate) fn note_inherited_rows(&mut self, table: &str) {
+        self.stale_directories.remove(&format!("tables.{table}"));
     }
 
     /// Waits until the new process is as ready as this one. An unchecked backend counts as alive, so a backend that is

@@ -4,6 +4,7 @@
 //! The new process sends [`Report`]s as lines of JSON. After its `Hello`, the old process sends a zero byte with each
 //! socket (`SCM_RIGHTS`), and then the [`Inheritance`] as a line of JSON.
 
+use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, IoSlice, IoSliceMut, Write as _};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -11,6 +12,7 @@ use std::os::unix::net::UnixStream;
 
 use anyhow::ensure;
 use ringway_admin::RestartView;
+use ringway_admin::api::OldProcessView;
 use ringway_proxy::edge::handover::NamedSockets;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
@@ -20,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncWriteExt as _, Interest};
 
 use super::baseline::Baseline;
+use crate::process::tables::InheritedRows;
 
 /// This environment variable says that the standard input is the channel.
 pub(super) const VARIABLE: &str = "RINGWAY_SUCCESSOR";
@@ -45,6 +48,12 @@ pub(crate) struct Inheritance {
     /// The proxy's id, which stays unless the file sets another one.
     pub(crate) id: String,
     pub(crate) baseline: Baseline,
+    /// The rows of each table with a directory.
+    #[serde(default)]
+    pub(crate) directories: BTreeMap<String, InheritedRows>,
+    /// The processes that have been replaced and still run, the oldest first. The last one is the sender.
+    #[serde(default)]
+    pub(crate) old_processes: Vec<OldProcessView>,
 }
 
 /// The new process's end.

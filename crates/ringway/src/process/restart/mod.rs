@@ -1,10 +1,11 @@
 //! Hot restart: a new process takes over the sockets of a proxy. docs/internals/restart.md has the steps.
 //!
 //! [`successor`] is the old process's handle of the new one, and [`predecessor`] is the reverse. [`channel`] has their
-//! messages, and [`baseline`] says when the new process is ready.
+//! messages, and [`baseline`] says when the new process is ready. [`old_processes`] follows the replaced ones.
 
 pub(super) mod baseline;
 pub(crate) mod channel;
+pub(super) mod old_processes;
 pub(crate) mod predecessor;
 pub(crate) mod successor;
 
@@ -18,9 +19,12 @@ use ringway_admin::events::EventLog;
 use ringway_admin::{RestartHandle, RestartState, RestartView};
 use ringway_proxy::edge::handover::{self, Role};
 use ringway_proxy::metrics::{Metrics, RegisterError};
+use tokio::io::AsyncReadExt as _;
+use tokio::net::UnixStream;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::timeout;
 
+use self::old_processes::OldProcesses;
 use self::successor::Successor;
 use super::proxy::RunningProxy;
 use super::ready_file::ReadyFile;
@@ -33,19 +37,25 @@ pub(crate) const START_TIME_MAX: Duration = Duration::from_secs(30);
 /// Where operators request and see the restarts of a proxy.
 pub(super) struct RestartStatus {
     pub(super) handle: RestartHandle,
+    pub(super) old_processes: OldProcesses,
     events: EventLog,
     counts: std::sync::Arc<ReloadCounts>,
 }
 
 impl RestartStatus {
-    pub(super) fn new(events: EventLog, metrics: &Metrics) -> Result<Self, RegisterError> {
+    pub(super) fn new(
+        events: EventLog,
+        old_processes: OldProcesses,
+        metrics: &Metrics,
+    ) -> Result<Self, RegisterError> {
+        old_processes.observe(metrics)?;
         let help = "Hot restarts, by outcome. The old process counts a failure, and the new one a success.";
         let counts = ReloadCounts::register("restarts_total", help, metrics)?;
         if handover::role() == Role::Successor {
             counts.add(true);
             events.add("restarted", "", format!("process {} has taken over", std::process::id()));
         }
-        Ok(Self { handle: RestartHandle::default(), events, counts })
+        Ok(Self { handle: RestartHandle::default(), old_processes, events, counts })
     }
 
     fn fail(&self, cause: String) {
@@ -60,12 +70,14 @@ impl RestartStatus {
 pub(super) struct Restarts {
     signal: Signal,
     successor: Option<Successor>,
+    /// This process's end of its lifeline, once it is replaced.
+    lifeline: Option<UnixStream>,
 }
 
 impl Restarts {
     /// Installs the handler of SIGUSR2. Call this before the process starts: without a handler, the signal ends it.
     pub(super) fn install() -> io::Result<Self> {
-        Ok(Self { signal: signal(SignalKind::user_defined2())?, successor: None })
+        Ok(Self { signal: signal(SignalKind::user_defined2())?, successor: None, lifeline: None })
     }
 
     /// Returns when a successor serves. Call [`Self::cancel`] after dropping the future.
@@ -86,7 +98,15 @@ impl Restarts {
         };
         tokio::select! {
             () = follow_signals => {}
-            () = follow_requests(&mut self.successor, proxy, file) => {}
+            lifeline = follow_requests(&mut self.successor, proxy, file) => self.lifeline = lifeline,
+        }
+    }
+
+    /// Returns when the serving process has told this replaced one to stop, or has ended.
+    pub(super) async fn until_told_to_stop(&mut self) {
+        match &mut self.lifeline {
+            Some(lifeline) => _ = lifeline.read_u8().await,
+            None => pending().await,
         }
     }
 
@@ -100,7 +120,12 @@ impl Restarts {
     }
 }
 
-async fn follow_requests(successor: &mut Option<Successor>, proxy: &RunningProxy, file: Option<&ReadyFile>) {
+/// Returns this process's lifeline when a successor serves.
+async fn follow_requests(
+    successor: &mut Option<Successor>,
+    proxy: &RunningProxy,
+    file: Option<&ReadyFile>,
+) -> Option<UnixStream> {
     let mut state = proxy.restarts.handle.0.subscribe();
     loop {
         let is_requested = |state: &RestartState| matches!(state, RestartState::Running(_));
@@ -111,9 +136,9 @@ async fn follow_requests(successor: &mut Option<Successor>, proxy: &RunningProxy
             Ok(view) => {
                 tracing::info!(pid = view.pid, version = view.version, "the new process serves; draining");
                 // The successor waits for the end of the channel.
-                *successor = None;
+                let lifeline = successor.take().and_then(|successor| successor.lifeline);
                 proxy.restarts.handle.0.send_replace(RestartState::Replaced(view));
-                return;
+                return lifeline;
             }
             Err(error) => {
                 end(successor).await;
@@ -133,6 +158,7 @@ async fn replace(successor: &mut Option<Successor>, proxy: &RunningProxy) -> any
         !is_main_process_of_container(),
         "this proxy's container would end with this process; replace pods by a rollout instead"
     );
+    proxy.restarts.old_processes.check_room()?;
     let successor = successor.insert(Successor::start()?);
     let accepting = timeout(START_TIME_MAX, successor.until_accepting(proxy)).await;
     let (view, member) = accepting.map_err(|_| {

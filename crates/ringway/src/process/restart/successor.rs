@@ -19,6 +19,7 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use super::channel::{self, Report};
+use super::old_processes;
 use crate::exit::Failure;
 use crate::process::proxy::RunningProxy;
 
@@ -39,6 +40,8 @@ pub(super) struct Successor {
     reports: Lines<BufReader<UnixStream>>,
     pid: Option<Pid>,
     has_ended: bool,
+    /// This process's end of its lifeline ([`old_processes`]).
+    pub(super) lifeline: Option<UnixStream>,
 }
 
 impl Successor {
@@ -56,7 +59,7 @@ impl Successor {
             .stdin(OwnedFd::from(other))
             .spawn()
             .context("cannot start a process")?;
-        Ok(Self { launcher, reports, pid: None, has_ended: false })
+        Ok(Self { launcher, reports, pid: None, has_ended: false, lifeline: None })
     }
 
     /// Sends the sockets, and waits for [`Report::Accepting`].
@@ -70,17 +73,23 @@ impl Successor {
                 Report::Started(_) => {}
                 Report::Hello => {
                     hint = "; see the log";
-                    let sent = proxy
-                        .inheritance()
-                        .send(self.reports.get_mut().get_mut(), handover::offered()?)
-                        .await;
-                    sent.context("the new process did not take the sockets")?;
+                    self.send_inheritance(proxy).await.context("the new process did not take the sockets")?;
                 }
                 Report::Accepting { process, member } => return Ok((process, member)),
                 Report::Failed(cause) => bail!(cause),
                 Report::Ended(status) => bail!("the new process has ended ({status}){hint}"),
             }
         }
+    }
+
+    async fn send_inheritance(&mut self, proxy: &RunningProxy) -> anyhow::Result<()> {
+        let inheritance = proxy.inheritance().await?;
+        let mut sockets = handover::offered()?;
+        sockets.extend(proxy.restarts.old_processes.lifelines()?);
+        let (own_end, other_end) = old_processes::new_lifeline()?;
+        self.lifeline = Some(own_end);
+        sockets.push((old_processes::socket_name(std::process::id()), other_end));
+        Ok(inheritance.send(self.reports.get_mut().get_mut(), sockets).await?)
     }
 
     /// Ends the launcher, so that the service manager adopts the new process.

@@ -2,6 +2,7 @@
 //! finished table. [`file`](mod@file) follows files, and [`ringway_table_source`] the other sources.
 
 mod file;
+mod inherited;
 mod metrics;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,7 @@ use ringway_table_source::{AskedTable, SharedTable, TableContext, TableRules, Ta
 use tokio::runtime::Handle;
 
 use self::file::FileTable;
+pub(crate) use self::inherited::InheritedRows;
 
 /// Longest wait for the first rows of new tables. A million rows in a file take less than a second.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,6 +29,8 @@ const STOP_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The tables of a proxy.
 pub(crate) struct Tables {
     running: Mutex<BTreeMap<String, RunningTable>>,
+    /// The predecessor's rows by table, until the first [`Tables::prepare`] has ended.
+    inherited: Mutex<BTreeMap<String, InheritedRows>>,
     context: TableContext,
 }
 
@@ -69,7 +73,26 @@ impl PreparedTables {
 impl Tables {
     /// No tables yet.
     pub(super) fn new(context: TableContext) -> Self {
-        Self { running: Mutex::default(), context }
+        Self { running: Mutex::default(), inherited: Mutex::default(), context }
+    }
+
+    /// The rows of all directories, for a successor. *Cost*: grows with the rows, so call this on a blocking thread.
+    pub(super) fn directory_rows(&self) -> BTreeMap<String, InheritedRows> {
+        let running = self.running().clone();
+        let mut all = BTreeMap::new();
+        for (name, table) in running {
+            if let (Some(directory), RowSource::Directory(options)) =
+                (table.source().directory(), &table.settings.rows)
+            {
+                all.insert(name, InheritedRows::of(directory, options));
+            }
+        }
+        all
+    }
+
+    /// Lets the directories of the first configuration begin with these rows.
+    pub(super) fn inherit(&self, rows: BTreeMap<String, InheritedRows>) {
+        *self.inherited() = rows;
     }
 
     /// Reads the tables that are new, and checks that the others fit the pools. Call this on a blocking thread of a runtime.
@@ -104,6 +127,7 @@ impl Tables {
                 Err(error) => problems.push(format!("tables.{name}: {error}")),
             }
         }
+        self.inherited().clear();
         let first_readings = join_all(new.iter().map(|name| prepared[name].first_reading()));
         // A table that is late has no rows below.
         let _ = Handle::current()
@@ -132,7 +156,11 @@ impl Tables {
                     Some(TableFollower::Directory(table)) => {
                         table.start_successor(options.clone(), Arc::clone(pools))
                     }
-                    _ => AskedTable::start(name, options.clone(), Arc::clone(pools)),
+                    _ => {
+                        let inherited = self.inherited().remove(&name);
+                        let rows = inherited.map(|rows| rows.into_rows(options)).unwrap_or_default();
+                        AskedTable::start_with_rows(name, options.clone(), Arc::clone(pools), rows)
+                    }
                 })
             }
             RowSource::Shared(source) => {
@@ -180,6 +208,10 @@ impl Tables {
         let names: Vec<String> = self.running().keys().cloned().collect();
         let shared: Vec<_> = names.iter().filter_map(|name| self.shared(name)).collect();
         join_all(shared.iter().map(|table| table.stop(STOP_WAIT_MAX))).await;
+    }
+
+    fn inherited(&self) -> MutexGuard<'_, BTreeMap<String, InheritedRows>> {
+        self.inherited.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn running(&self) -> MutexGuard<'_, BTreeMap<String, RunningTable>> {
