@@ -10,6 +10,7 @@ use crate::half_broken;
 use crate::overload;
 use crate::package;
 use crate::profiles::{RELEASE, SHIPPED};
+use crate::proxies;
 use crate::redis;
 use crate::release;
 use crate::routes;
@@ -110,6 +111,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "claim-burst" => claim_burst::run(None),
         "scale" => scale::run(),
         "restarts" => restarts(),
+        "exchanges" => exchanges(),
         "upgrade" => upgrade::run(None),
         "failover" => failover::run(None),
         "soak" => soak::run(seconds),
@@ -152,6 +154,7 @@ fn unknown(problem: &str) -> Result<()> {
          kubernetes   the Helm chart and a rollout under load, with a real API server; needs micromamba\n  \
          key-moves    a key of a table moves {KEY_MOVES} times under load, with killed movers and a proxy that is cut off\n  \
          restarts     100 hot restarts of a proxy under an audited load; restarts during moves; a successor that hangs\n  \
+         exchanges    slow and fast clients at Node.js, uvicorn, gunicorn and nginx through hot restarts, beside HAProxy\n  \
          redis-servers  the tests of Redis with other versions of Redis and with Valkey; needs micromamba\n  \
          redis-applications  twelve libraries, client-side caches, and a rolling restart of proxies; needs micromamba\n  \
          redis-faults real servers, sentinels and a cluster through failovers, crashes and cuts, under an audit\n  \
@@ -226,7 +229,9 @@ fn messages() -> Result<()> {
 /// Runs the simulator of the data plane. The profile `test` keeps the proxy's debug assertions.
 fn data_plane() -> Result<()> {
     let seeds = format!("0..{DATA_PLANE_SEEDS}");
-    let options = ["--exact", "seeds_keep_every_invariant", "--nocapture"];
+    let differential = "differential::exchange_through_the_proxy_equals_the_direct_one";
+    let options =
+        ["--exact", "seeds_keep_every_invariant", differential, "--nocapture", "--test-threads", "1"];
     run_tests("test", &["ringway-proxy", "--test", "sim"], &options, &[("RINGWAY_SEEDS", &seeds)])
 }
 
@@ -321,6 +326,24 @@ fn restarts() -> Result<()> {
     tools::test_tools()?;
     let options = ["--ignored", "restart::", "::hot_restart_", "--nocapture", "--test-threads", "1"];
     run_tests("test", &ALL_PROCESSES, &options, &[])
+}
+
+/// Compares exchanges of real clients and backends through ringway with direct ones, and with those through HAProxy.
+fn exchanges() -> Result<()> {
+    tools::install_missing(&[
+        ("curl", &["--version"], &["curl"]),
+        ("node", &["--version"], &["nodejs"]),
+        (tools::SYSTEM_PYTHON, &["-c", "import flask"], &["python3-flask"]),
+        (tools::SYSTEM_PYTHON, &["-c", "import fastapi, uvicorn"], &["python3-fastapi", "python3-uvicorn"]),
+        tools::GUNICORN,
+    ])?;
+    proxies::nginx()?;
+    proxies::haproxy()?;
+    check("cargo", &["build", "--locked", "--profile", RELEASE, "--package", "ringway"])?;
+    let mut command = run::command("python3", &["-B", "tests/clients/exchanges/compare.py", "--once"]);
+    command.env("RINGWAY", run::target_dir().join(RELEASE).join("ringway"));
+    command.env("PYTHONPATH", "examples:examples/hot-keys:tests/clients/uneven_load");
+    run::check_command(command)
 }
 
 /// Runs the end-to-end tests of Redis with each further server.
