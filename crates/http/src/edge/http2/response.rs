@@ -10,6 +10,7 @@ use http_body::Frame;
 use memchr::{memchr, memchr_iter};
 use ringway_net::edge::Transport;
 
+use super::session::Http2Session;
 use super::streams::StreamId;
 use super::tunnel::StreamTunnel;
 use super::wire::Http2Wire;
@@ -173,6 +174,10 @@ impl<T: Transport, C: RequestHandler> Future for ResponseTask<T, C> {
         if this.upload_ticket.is_some() && this.stream.wire.awaits_upload(this.stream.id) {
             this.stage = ResponseStage::Uploading;
             return Poll::Pending;
+        }
+        if matches!(this.stage, ResponseStage::Uploading) {
+            // curl 7.88 notices the end of a stream that its own upload has closed only when a further frame arrives.
+            this.stream.wire.send_frames_and_wake(Http2Session::put_ping);
         }
         Poll::Ready(())
     }
