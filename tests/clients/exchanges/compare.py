@@ -1,4 +1,4 @@
-"""`cargo xtask long exchanges`: what works directly and through HAProxy must work through ringway and its hot restarts."""
+"""`cargo xtask long exchanges`: what works directly and through HAProxy must work through a restarting ringway."""
 
 import contextlib
 import getpass
@@ -161,7 +161,9 @@ def fault_of(directory: Path, exchange: Exchange, address: str, version: int) ->
         client = subprocess.run(command, capture_output=True, text=True, timeout=seconds_max)
     except subprocess.TimeoutExpired:
         return "the client hangs"
-    if client.returncode != 0 or not client.stdout.startswith("20"):
+    # curl 7.88 reports a framing error if its upload ends the last stream after a GOAWAY, also in a reload of HAProxy.
+    is_curls_goaway_bug = exchange.action == "accept" and client.returncode == 16
+    if (client.returncode != 0 and not is_curls_goaway_bug) or not client.stdout.startswith("20"):
         return f"status {client.stdout.strip()}, exit code {client.returncode}: {client.stderr.strip()}"
     result = directory / exchange.backend / "store" / name if is_upload else output
     # After an early response, the backend may still be reading.
