@@ -27,7 +27,7 @@ use crate::counters::ConnectionEnd;
 /// Time that a slow reader gets for each byte, which is 8 kB/s.
 const READING_TIME_PER_BYTE: Duration = Duration::from_micros(125);
 /// Most time that a slow reader gets for the bytes in the kernels of both sides. A dead client is noticed this much later.
-const READING_TIME_MAX: Duration = Duration::from_secs(300);
+pub(crate) const READING_TIME_MAX: Duration = Duration::from_secs(300);
 /// The time for the 512 KiB that both kernels may take although the client reads nothing.
 const UNREAD_BYTES_TIME: Duration = READING_TIME_PER_BYTE.saturating_mul(512 << 10);
 /// Most time that a burst adds to the limit for a pause. `curl --limit-rate` reads for up to 100 s in advance.

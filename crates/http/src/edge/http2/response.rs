@@ -14,7 +14,6 @@ use super::session::Http2Session;
 use super::streams::StreamId;
 use super::tunnel::StreamTunnel;
 use super::wire::Http2Wire;
-use crate::body::client::BodySource as _;
 use crate::body::idle::BodyIdleTimer;
 use crate::body::{UnparsedHead, UploadContinues};
 use crate::clock;
@@ -262,7 +261,7 @@ impl BodySender {
                 self.piece = Bytes::new();
             }
             self.pause.end();
-            let frame = ready!(self.body.poll_frame(cx, || stream.wire.active_at(stream.id.into())));
+            let frame = ready!(self.body.poll_frame(cx, || stream.wire.moved_at(stream.id)));
             match frame.map(|frame| frame.map(Frame::into_data)) {
                 Some(Ok(Ok(data))) => (self.piece, self.is_last) = (data, self.body.is_end_stream()),
                 None => self.is_last = true,

@@ -27,7 +27,7 @@ use crate::body::client::{BodySource, RequestEnded};
 use crate::clock;
 use crate::counters::{self, BodyStall, ConnectionEnd, EdgeCounters};
 use crate::edge::request::LEFTOVER_TIME;
-use crate::edge::timing::ConnectionClock;
+use crate::edge::timing::{ConnectionClock, READING_TIME_MAX};
 use crate::http1::buffers::PooledBuffer;
 use crate::http1::unparsed_head::InspectedHeaders;
 use crate::http2::frame::Http2ErrorCode;
@@ -194,11 +194,16 @@ impl<T: Transport> Http2Wire<T> {
         self.state.borrow().linger.is_some()
     }
 
+    /// When a stream with a request body last moved, in either direction.
+    pub(super) fn moved_at(&self, id: StreamId) -> Option<Instant> {
+        self.state.borrow().session.streams.get(id)?.upload.as_ref()?.moved_at
+    }
+
     /// From when the pause of a stream that cannot send counts, if that may be later than its beginning.
     pub(super) fn served_at(&self, id: StreamId, limit: Duration) -> Option<Instant> {
         let state = self.state.borrow();
         if state.session.streams.get(id)?.send_window <= 0 {
-            return self.active_at(id.into());
+            return self.moved_at(id);
         }
         // A stream with an open window only waits for its turn.
         Some(state.clock.after_burst(state.clock.active_at()?, limit))
@@ -399,7 +404,12 @@ impl<T: Transport> BodySource for Http2Wire<T> {
     }
 
     fn active_at(&self, request: u64) -> Option<Instant> {
-        self.state.borrow().session.streams.get(request as StreamId)?.upload.as_ref()?.moved_at
+        let moved_at = self.moved_at(request as StreamId)?;
+        let state = self.state.borrow();
+        // The upload may need a WINDOW_UPDATE that waits behind the response, in the client's kernel.
+        let has_response = state.session.streams.get(request as StreamId)?.has_response_head;
+        let read_by = state.clock.after_reading(moved_at).min(moved_at + READING_TIME_MAX);
+        Some(if has_response { read_by } else { moved_at })
     }
 
     fn count_stall(&self) {

@@ -159,6 +159,13 @@ impl Pair {
             download = Transfer { bytes: 10, ..Transfer::endless() };
             client.pause = 0;
         }
+        // If both sides write before they read, a slow upload only fills buffers. The proxy sees a pause.
+        if client.order == ClientOrder::WritesFirst
+            && backend.responds_after_bytes.is_some()
+            && !backend.is_duplex
+        {
+            upload.write_rate = upload.write_rate.map(|rate| rate.max(upload.bytes / 5));
+        }
         client.wants_close = dice.percent(20);
         Self { setup, client, backend, upload, download, mishap }
     }
