@@ -6,6 +6,7 @@ mod clients;
 mod files;
 mod renewal;
 mod spiffe;
+mod withdrawal;
 
 use std::fs;
 use std::path::Path;

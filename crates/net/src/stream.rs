@@ -39,7 +39,7 @@ pub trait TlsStream: AsyncRead + AsyncWrite + Unpin {
     fn socket(&self) -> &TcpStream;
 
     /// Whether a read makes progress without the socket: by buffered bytes, the end of the stream or an error.
-    fn has_buffered_input(&mut self) -> bool;
+    fn has_buffered_input(&mut self, cx: &Context<'_>) -> bool;
 }
 
 fn would_wait(read: io::Result<&[u8]>) -> bool {
@@ -51,8 +51,11 @@ impl TlsStream for server::TlsStream<TlsSocket<TcpStream>> {
         &self.get_ref().0.socket
     }
 
-    fn has_buffered_input(&mut self) -> bool {
-        self.get_ref().0.has_read_ahead() || !would_wait(self.get_mut().1.reader().fill_buf())
+    fn has_buffered_input(&mut self, cx: &Context<'_>) -> bool {
+        let socket = self.get_ref().0;
+        socket.has_read_ahead()
+            || socket.check_trust(cx).is_err()
+            || !would_wait(self.get_mut().1.reader().fill_buf())
     }
 }
 
@@ -61,7 +64,7 @@ impl TlsStream for client::TlsStream<TlsSocket<TcpStream>> {
         &self.get_ref().0.socket
     }
 
-    fn has_buffered_input(&mut self) -> bool {
+    fn has_buffered_input(&mut self, _: &Context<'_>) -> bool {
         self.get_ref().0.has_read_ahead() || !would_wait(self.get_mut().1.reader().fill_buf())
     }
 }
@@ -75,7 +78,7 @@ impl<T: TlsStream> Stream<T> {
             #[cfg(feature = "sim")]
             Self::Sim(socket) => socket.poll_read_ready(cx),
             // Buffered bytes do not make the socket readable. The read returns any error.
-            Self::Tls(stream) => match stream.has_buffered_input() {
+            Self::Tls(stream) => match stream.has_buffered_input(cx) {
                 true => Poll::Ready(Ok(())),
                 false => stream.socket().poll_read_ready(cx),
             },

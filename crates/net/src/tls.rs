@@ -6,14 +6,18 @@
 #[cfg(test)]
 pub(crate) mod authority;
 mod client_auth;
+mod client_names;
 mod loaded;
 mod notice;
 mod options;
 pub mod pem;
+mod revocation;
 #[cfg(test)]
 mod self_signed;
 mod spiffe;
+mod trust_watch;
 mod upstream;
+mod x509;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -32,11 +36,15 @@ use rustls_pki_types::CertificateDer;
 use thiserror::Error;
 use webpki::EndEntityCert;
 
-pub use client_auth::{CertificateName, ClientAuth, ClientAuthOptions, ClientCertificate, revocation_lists};
+pub use client_auth::{ClientAuth, ClientAuthNotice, ClientAuthOptions};
+pub(crate) use client_auth::{Judgement, with_judgement};
+pub use client_names::{CertificateName, ClientCertificate};
 pub use loaded::{ListenerPair, LoadedFiles};
 pub use notice::{Notice, check_dates, notices, validity};
 pub use options::{CertificateFiles, TlsOptions};
+pub use revocation::revocation_lists;
 pub use spiffe::SPIFFE_SCHEME;
+pub(crate) use trust_watch::{TrustSignal, TrustWatch};
 pub use upstream::{
     HandshakeError, NodeProtocol, NodeTls, UpstreamTls, UpstreamTlsOptions, check_authorities,
     is_refusal_of_client, is_server_name,
@@ -119,7 +127,8 @@ pub fn check_private_key(file: &Path) -> Result<(), TlsError> {
 #[derive(Debug, Clone)]
 pub struct TlsCell {
     current: Arc<ArcSwap<ListenerTls>>,
-    clients: Option<Arc<ClientAuthOptions>>,
+    /// Set if the listener asks its clients for certificates.
+    pub(crate) trust_watch: Option<Arc<TrustWatch>>,
     alpn: Alpn,
     /// Encrypts sessions into tickets that the clients keep. So the number of sessions has no limit, and a client can
     /// resume its session after a reload.
@@ -141,28 +150,28 @@ impl TlsCell {
         alpn: Alpn,
     ) -> Result<Self, TlsError> {
         let tickets = Ticketer::new().map_err(|error| TlsError::Setup(error.to_string()))?;
+        let auth = clients.map(ClientAuth::load).transpose()?;
         let current =
-            ListenerTls::new(load_files(options, clients)?, options.handshake_timeout, alpn, &tickets)?;
-        Ok(Self {
-            current: Arc::new(ArcSwap::from_pointee(current)),
-            clients: clients.cloned().map(Arc::new),
-            alpn,
-            tickets,
-        })
+            ListenerTls::new(load_files(options, auth)?, options.handshake_timeout, alpn, &tickets)?;
+        let current = Arc::new(ArcSwap::from_pointee(current));
+        let trust_watch = clients.map(|_| TrustWatch::start(&current)).transpose()?.map(Arc::new);
+        Ok(Self { current, trust_watch, alpn, tickets })
     }
 
-    /// Replaces the settings for new connections.
+    /// Replaces the settings for new connections, and ends those of clients that are no longer trusted.
     ///
     /// # Errors
     /// [`TlsError`]; the old settings stay.
     pub fn reload(&self, options: &TlsOptions) -> Result<(), TlsError> {
-        let files = load_files(options, self.clients.as_deref())?;
+        let auth = self.current().client_auth().map(ClientAuth::read_again).transpose()?;
+        let files = load_files(options, auth)?;
         let new = ListenerTls::new(files, options.handshake_timeout, self.alpn, &self.tickets)?;
         self.current.store(Arc::new(new));
+        self.verify_clients_again();
         Ok(())
     }
 
-    /// Uses `new` in place of `old` for new connections. Changes nothing if `old` is not in use.
+    /// Uses `new` in place of `old`, as [`Self::reload`] would. Changes nothing if `old` is not in use.
     pub fn renew(&self, old: &LoadedFiles, new: &LoadedFiles) {
         self.current.rcu(|current| {
             let files = current.files.iter().map(|it| if it == old { new } else { it }).cloned().collect();
@@ -170,11 +179,19 @@ impl TlsCell {
             let renewed = ListenerTls::new(files, current.handshake_timeout, self.alpn, &self.tickets);
             renewed.map_or_else(|_| Arc::clone(current), Arc::new)
         });
+        self.verify_clients_again();
+    }
+
+    fn verify_clients_again(&self) {
+        if let Some(watch) = &self.trust_watch {
+            watch.verify_again();
+        }
     }
 
     /// Whether the listener's protocol must refuse clients without a certificate.
     pub(crate) fn requires_certificate(&self) -> bool {
-        self.clients.as_ref().is_some_and(|clients| clients.is_required)
+        self.trust_watch.is_some()
+            && self.current().client_auth().is_some_and(|auth| auth.options.is_required)
     }
 
     /// The settings for the next handshake.
@@ -205,10 +222,9 @@ impl ListenerTls {
         let builder = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
             .with_safe_default_protocol_versions()
             .map_err(|error| TlsError::Setup(error.to_string()))?;
-        let clients =
-            files.iter().find_map(|it| if let LoadedFiles::Clients(it) = it { Some(it) } else { None });
+        let clients = files.iter().find_map(LoadedFiles::client_auth);
         let builder = match clients {
-            Some(clients) => builder.with_client_cert_verifier(Arc::clone(&clients.verifier)),
+            Some(clients) => builder.with_client_cert_verifier(Arc::<ClientAuth>::clone(clients)),
             None => builder.with_no_client_auth(),
         };
         let mut config = builder.with_cert_resolver(Arc::new(Certificates::new(&files)?));
@@ -220,14 +236,16 @@ impl ListenerTls {
         }
         Ok(Self { config: Arc::new(config), handshake_timeout, files })
     }
+
+    /// What the certificates of clients are judged by, if the listener asks for them.
+    pub(crate) fn client_auth(&self) -> Option<&Arc<ClientAuth>> {
+        self.files.iter().find_map(LoadedFiles::client_auth)
+    }
 }
 
-fn load_files(
-    options: &TlsOptions,
-    clients: Option<&ClientAuthOptions>,
-) -> Result<Vec<LoadedFiles>, TlsError> {
+fn load_files(options: &TlsOptions, clients: Option<Arc<ClientAuth>>) -> Result<Vec<LoadedFiles>, TlsError> {
     let pairs = options.certificates.iter().map(|files| ListenerPair::load(files).map(LoadedFiles::Pair));
-    pairs.chain(clients.map(|options| ClientAuth::load(options).map(LoadedFiles::Clients))).collect()
+    pairs.chain(clients.map(LoadedFiles::Clients).map(Ok)).collect()
 }
 
 /// Certificates by the host names in them.
@@ -299,7 +317,15 @@ pub(crate) fn load_pair(
     let chain = pem::certificates(&files.certificate)?;
     check_usable(&chain, &files.certificate)?;
     let key = pem::private_key(&files.key)?;
-    CertifiedKey::from_der(chain, key, provider).map_err(|error| match error {
+    let has_key = |certificate: &CertificateDer<'static>| {
+        CertifiedKey::from_der(vec![certificate.clone()], key.clone_key(), provider).is_ok()
+    };
+    CertifiedKey::from_der(chain.clone(), key.clone_key(), provider).map_err(|error| match error {
+        rustls::Error::InconsistentKeys(_) if chain.iter().any(has_key) => unusable(
+            &files.certificate,
+            "the chain is in the wrong order: the certificate of the private key is not the first",
+            "put that certificate first, and then its intermediates",
+        ),
         rustls::Error::InconsistentKeys(_) => {
             TlsError::KeyMismatch { certificate: files.certificate.clone(), key: files.key.clone() }
         }
@@ -486,6 +512,11 @@ mod tests {
                 good.certificate.display()
             )
         );
+        let reversed = dir.path().join("reversed.pem");
+        let chain = [&other, &good].map(|files| std::fs::read(&files.certificate).unwrap());
+        std::fs::write(&reversed, chain.concat()).unwrap();
+        let error = check_pair(&reversed, &good.key).unwrap_err();
+        assert!(error.contains("the chain is in the wrong order"), "{error}");
         assert_eq!(
             check_pair(&good.key, &good.key).unwrap_err(),
             format!(

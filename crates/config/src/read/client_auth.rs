@@ -1,11 +1,14 @@
 //! `edge.client_tls`: the certificates of clients, and the settings that depend on them.
 
+use std::path::PathBuf;
+
 use ringway_proxy::edge::EdgeOptions;
-use ringway_proxy::tls::{self, ClientAuthOptions};
+use ringway_proxy::tls::{self, ClientAuth, ClientAuthOptions};
 use ringway_proxy::{HeaderChange, RoutingOptions};
 
-use super::secrets::pem_file;
-use crate::section::Section;
+use super::secrets::{pem_file, refuse_file};
+use crate::problem::echo;
+use crate::section::{Field, Section};
 
 /// Headers that clients need for other purposes, too.
 const SHARED_HEADERS: [&str; 3] = ["host", "cookie", "authorization"];
@@ -21,12 +24,29 @@ pub(super) fn read(edge: &Section<'_>) -> Option<ClientAuthOptions> {
     let section = edge.section("client_tls", &["ca", "crl", "required"])?;
     let ca = section.required("ca", accepted, "a client's certificate must come from one of them");
     let ca = ca.and_then(|field| pem_file(&field, accepted, tls::check_authorities));
-    let crl = section.field("crl").and_then(|field| {
-        pem_file(&field, "a PEM file with revocation lists", |file| tls::revocation_lists(file).map(drop))
-    });
+    let crl = section.field("crl");
     let mut is_required = true;
     section.flag("required", &mut is_required, "`false` also admits clients without a certificate");
-    Some(ClientAuthOptions { ca: ca?, crl, is_required })
+    let lists = crl.as_ref().and_then(Field::path).map(PathBuf::from);
+    let options = ClientAuthOptions { ca: ca?, crl: lists, is_required };
+    match ClientAuth::load(&options) {
+        Ok(auth) => warn_of_notices(&section, &auth),
+        Err(error) => match &crl {
+            Some(field) => refuse_file(field, "a PEM file with revocation lists", error),
+            None => refuse_file(&section.field("ca")?, accepted, error),
+        },
+    }
+    Some(options)
+}
+
+fn warn_of_notices(section: &Section<'_>, auth: &ClientAuth) {
+    for notice in auth.notices() {
+        section
+            .warn(notice.setting, format!("`{}`: {}", echo(&notice.file.to_string_lossy()), notice.problem))
+            .accepted("current authorities in `ca`, and a current revocation list of each in `crl`")
+            .because(notice.consequence)
+            .remedy(notice.remedy);
+    }
 }
 
 /// Refuses the ways in on which no client can have a certificate.

@@ -136,15 +136,22 @@ pub(super) fn pem_file(
 }
 
 fn is_usable(field: &Field<'_>, accepted: &str, result: Result<(), TlsError>) -> bool {
-    let (problem, remedy) = match result {
-        Ok(()) => return true,
-        Err(TlsError::Unusable { file, problem, remedy }) => {
+    let Err(error) = result else { return true };
+    refuse_file(field, accepted, error);
+    false
+}
+
+pub(super) fn refuse_file(field: &Field<'_>, accepted: &str, error: TlsError) {
+    let (problem, remedy) = match error {
+        TlsError::Unusable { file, problem, remedy } => {
             (format!("`{}`: {problem}", echo(&file.to_string_lossy())), remedy)
         }
-        Err(error) => (error.to_string(), "check that both files are whole, and of one pair".to_owned()),
+        TlsError::KeyMismatch { .. } => {
+            (error.to_string(), "check that both files are whole, and of one pair".to_owned())
+        }
+        error => (error.to_string(), "check that the file is the right one, and whole".to_owned()),
     };
     field.refuse(problem).accepted(accepted).because("no TLS handshake could succeed").remedy(remedy);
-    false
 }
 
 #[cfg(test)]

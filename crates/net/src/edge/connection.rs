@@ -22,7 +22,7 @@ use super::stream::ClientStream;
 use super::unix::UNIX_ADDRESS;
 use crate::counters::{self, ConnectionEnd, HandshakeFailure, WorkerCounters};
 use crate::socket::TlsSocket;
-use crate::tls::{ListenerTls, TlsCell};
+use crate::tls::{Judgement, TlsCell, with_judgement};
 
 /// What all connections of one worker to one listening socket share.
 #[derive(Debug, Clone)]
@@ -114,9 +114,8 @@ impl Accepted {
         let (stream, lacks_tls) = match &self.listener.tls {
             None => (ClientStream::Plain(self.tcp), false),
             Some(tls) => {
-                let tls = tls.current();
                 // Boxed: a handshake's future is large, and cleartext connections should not reserve memory for it.
-                Box::pin(shake_hands(self.tcp, tls, is_cleartext, &self.listener.counters)).await?
+                Box::pin(shake_hands(self.tcp, self.peer, tls, is_cleartext, &self.listener.counters)).await?
             }
         };
         let lacks_certificate = self.listener.tls.as_ref().is_some_and(TlsCell::requires_certificate)
@@ -165,7 +164,8 @@ impl Accepted {
 /// Does the TLS handshake. Returns the stream, and whether the client speaks the protocol without TLS.
 async fn shake_hands(
     tcp: TcpStream,
-    tls: Arc<ListenerTls>,
+    peer: SocketAddr,
+    cell: &TlsCell,
     is_cleartext: fn(u8) -> bool,
     counters: &WorkerCounters,
 ) -> Result<(ClientStream, bool), ConnectionEnd> {
@@ -177,6 +177,7 @@ async fn shake_hands(
         *counters.handshake_error.lock().unwrap_or_else(PoisonError::into_inner) = why;
         failed(HandshakeFailure::Protocol)
     };
+    let tls = cell.current();
     let mut first = [0];
     match timeout(tls.handshake_timeout, tcp.peek(&mut first)).await {
         Ok(Ok(1)) if is_cleartext(first[0]) => {
@@ -188,8 +189,24 @@ async fn shake_hands(
         Err(_) => return Err(failed(HandshakeFailure::Timeout)),
     }
     let handshake = TlsAcceptor::from(Arc::clone(&tls.config)).accept(TlsSocket::new(tcp));
-    match timeout(tls.handshake_timeout, handshake).await {
-        Ok(Ok(stream)) => Ok((ClientStream::Tls(Box::new(stream)), false)),
+    let (outcome, judgement) = with_judgement(timeout(tls.handshake_timeout, handshake)).await;
+    let mut trust = None;
+    if let Some(Judgement { chain, result }) = judgement
+        && let Some((watch, auth)) = cell.trust_watch.as_ref().zip(tls.client_auth())
+    {
+        match result {
+            Ok(until) => trust = Some(watch.follow(peer, chain, auth, until)),
+            Err(cause) => {
+                watch.log_refusal(peer, &chain, &cause);
+                return Err(refused(format!("invalid peer certificate: {cause}")));
+            }
+        }
+    }
+    match outcome {
+        Ok(Ok(mut stream)) => {
+            stream.get_mut().0.trust = trust;
+            Ok((ClientStream::Tls(Box::new(stream)), false))
+        }
         Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => Err(refused(error.to_string())),
         Ok(Err(_)) => Err(failed(HandshakeFailure::Closed)),
         Err(_) => Err(failed(HandshakeFailure::Timeout)),

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Buf as _;
@@ -9,6 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
 use crate::buffers::{BUFFER_BYTES, PooledBuffer};
+use crate::tls::TrustSignal;
 
 /// A socket that reads ahead inside long messages, and sends a single slice with a plain write.
 ///
@@ -21,11 +23,22 @@ pub struct TlsSocket<T> {
     ahead: PooledBuffer,
     /// Number of bytes that were read since the socket was last empty.
     burst_bytes: usize,
+    /// Set if the peer is a client with a certificate.
+    pub(crate) trust: Option<Arc<TrustSignal>>,
 }
 
 impl<T> TlsSocket<T> {
     pub(crate) fn new(socket: T) -> Self {
-        Self { socket, ahead: PooledBuffer::none(), burst_bytes: 0 }
+        Self { socket, ahead: PooledBuffer::none(), burst_bytes: 0, trust: None }
+    }
+
+    /// Fails once the client is no longer trusted. Every protocol then ends the connection like a broken one.
+    #[inline]
+    pub(crate) fn check_trust(&self, cx: &Context<'_>) -> io::Result<()> {
+        match &self.trust {
+            Some(trust) if trust.is_withdrawn(cx) => Err(io::ErrorKind::ConnectionAborted.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Whether a read returns bytes although the socket may have none.
@@ -62,6 +75,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for TlsSocket<T> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        self.check_trust(cx)?;
         if self.burst_bytes > BUFFER_BYTES && !self.has_read_ahead() {
             ready!(self.poll_read_ahead(cx))?;
         }
@@ -90,6 +104,7 @@ impl io::Read for TlsSocket<TcpStream> {
 
 impl<T: AsyncWrite + Unpin> AsyncWrite for TlsSocket<T> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.check_trust(cx)?;
         Pin::new(&mut self.socket).poll_write(cx, buf)
     }
 
@@ -98,6 +113,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for TlsSocket<T> {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.check_trust(cx)?;
         match slices {
             [one] => Pin::new(&mut self.socket).poll_write(cx, one),
             several => Pin::new(&mut self.socket).poll_write_vectored(cx, several),

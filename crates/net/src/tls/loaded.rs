@@ -35,6 +35,12 @@ impl LoadedFiles {
         }
     }
 
+    /// The authorities of clients, if these are the files.
+    #[must_use]
+    pub fn client_auth(&self) -> Option<&Arc<ClientAuth>> {
+        if let Self::Clients(auth) = self { Some(auth) } else { None }
+    }
+
     /// The file whose expiry ends all handshakes, and its [`validity`](super::validity).
     #[must_use]
     pub fn validity(&self) -> Option<(&PathBuf, (SystemTime, SystemTime))> {
@@ -73,7 +79,7 @@ impl LoadedFiles {
         self.paths().into_iter().try_for_each(|path| pem::check_regular_file(path))?;
         match self {
             Self::Pair(pair) => ListenerPair::load(&pair.files).map(Self::Pair),
-            Self::Clients(auth) => ClientAuth::load(&auth.options).map(Self::Clients),
+            Self::Clients(auth) => auth.read_again().map(Self::Clients),
             Self::Upstream(tls) => tls.read_again().map(Self::Upstream),
         }
     }

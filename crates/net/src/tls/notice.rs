@@ -4,20 +4,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use memchr::memmem;
+use httpdate::HttpDate;
 use rustls_pki_types::{CertificateDer, UnixTime};
-use webpki::{EndEntityCert, KeyUsage};
+use x509_parser::public_key::PublicKey;
 
-use super::{TlsError, TlsOptions, dns_names, pem};
-
-/// The object identifier of `subjectAltName` in DER (2.5.29.17).
-const SUBJECT_ALT_NAME: &[u8] = b"\x06\x03\x55\x1d\x11";
-
-/// The object identifier of an RSA key in DER (1.2.840.113549.1.1.1).
-const RSA_ENCRYPTION: &[u8] = b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01";
-
-/// The last date that a certificate can have, 9999-12-31T23:59:59Z, in seconds since 1970.
-const LAST_DATE: u64 = 253_402_300_799;
+use super::{TlsError, TlsOptions, dns_names, pem, x509};
 
 /// A problem of a certificate that can be loaded.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,8 +49,9 @@ fn notices_at(options: &TlsOptions, now: UnixTime) -> Result<Vec<Notice>, TlsErr
         }));
         let Some(certificate) = chain.first() else { continue };
         let names = dns_names(certificate, &files.certificate)?;
-        let has_names = memmem::find(certificate, SUBJECT_ALT_NAME).is_some();
-        let is_rsa = has_rsa_key(certificate);
+        let Some(certificate) = x509::parse(certificate) else { continue };
+        let has_names = matches!(certificate.subject_alternative_name(), Ok(Some(_)));
+        let is_rsa = matches!(certificate.public_key().parsed(), Ok(PublicKey::RSA(_)));
         let earlier = |name: &String| chosen_by.get(&(is_rsa, name.clone()));
         let unchosen = match names.iter().map(earlier).collect::<Option<Vec<_>>>() {
             // The first certificate is also shown to clients that ask for an unknown name or none.
@@ -96,13 +88,6 @@ fn notices_at(options: &TlsOptions, now: UnixTime) -> Result<Vec<Notice>, TlsErr
     Ok(notices)
 }
 
-fn has_rsa_key(certificate: &CertificateDer<'_>) -> bool {
-    let certificate = EndEntityCert::try_from(certificate);
-    certificate.is_ok_and(|certificate| {
-        memmem::find(&certificate.subject_public_key_info(), RSA_ENCRYPTION).is_some()
-    })
-}
-
 /// Describes the problem if a file's certificate is expired or not valid yet.
 ///
 /// # Errors
@@ -122,43 +107,24 @@ pub fn validity(file: &Path) -> Result<Option<(SystemTime, SystemTime)>, TlsErro
 }
 
 pub(super) fn dates(certificate: &CertificateDer<'_>) -> Option<(SystemTime, SystemTime)> {
-    let at = |seconds| check_validity(certificate, UnixTime::since_unix_epoch(Duration::from_secs(seconds)));
-    // The library reports a date only if a certificate is used outside its time.
-    let Some(OutOfDate::After(until)) = at(LAST_DATE + 1) else { return None };
-    let from = match at(0) {
-        Some(OutOfDate::Before(from)) => system_time(from),
-        _ => SystemTime::UNIX_EPOCH,
-    };
-    Some((from, system_time(until)))
+    x509::parse(certificate).as_ref().map(x509::dates)
 }
 
 /// Describes the problem if a certificate is expired or not valid yet.
 fn out_of_date(certificate: &CertificateDer<'_>, now: UnixTime) -> Option<String> {
-    Some(match check_validity(certificate, now)? {
-        OutOfDate::After(not_after) => format!("expired on {}", date(not_after)),
-        OutOfDate::Before(not_before) => format!("is not valid before {}", date(not_before)),
-    })
-}
-
-/// Why a certificate is not valid now, with the date that it names.
-enum OutOfDate {
-    Before(UnixTime),
-    After(UnixTime),
-}
-
-/// Compares the time with the dates of a certificate. The library does that before it looks for an issuer, so no issuer
-/// is needed.
-fn check_validity(certificate: &CertificateDer<'_>, now: UnixTime) -> Option<OutOfDate> {
-    let certificate = EndEntityCert::try_from(certificate).ok()?;
-    match certificate.verify_for_usage(&[], &[], &[], now, KeyUsage::server_auth(), None, None) {
-        Err(webpki::Error::CertExpired { not_after, .. }) => Some(OutOfDate::After(not_after)),
-        Err(webpki::Error::CertNotValidYet { not_before, .. }) => Some(OutOfDate::Before(not_before)),
-        _ => None,
+    let (from, until) = dates(certificate)?;
+    let now = system_time(now);
+    if now > until {
+        Some(format!("expired on {}", HttpDate::from(until)))
+    } else if now < from {
+        Some(format!("is not valid before {}", HttpDate::from(from)))
+    } else {
+        None
     }
 }
 
 pub(super) fn date(time: UnixTime) -> String {
-    httpdate::HttpDate::from(system_time(time)).to_string()
+    HttpDate::from(system_time(time)).to_string()
 }
 
 /// The time by which handshakes judge certificates.
@@ -166,7 +132,7 @@ pub(super) fn now() -> SystemTime {
     system_time(UnixTime::now())
 }
 
-fn system_time(time: UnixTime) -> SystemTime {
+pub(super) fn system_time(time: UnixTime) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(time.as_secs())
 }
 

@@ -14,6 +14,8 @@ use super::{TlsError, problem, unusable};
 
 /// Largest file. A certificate with its chain has some 8 KiB.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+/// Largest file with revocation lists. An entry takes 50 to 70 bytes.
+const LIST_FILE_BYTES_MAX: u64 = 32 << 20;
 /// The beginning of a section.
 const BEGIN: &[u8] = b"-----BEGIN ";
 /// Windows editors write this mark at the beginning of UTF-8 text.
@@ -51,7 +53,7 @@ const NO_KEY: [WrongContent; 3] = [
 /// # Errors
 /// [`TlsError`].
 pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let text = read(file)?;
+    let text = read(file, FILE_BYTES_MAX)?;
     let sections = CertificateDer::pem_slice_iter(&text);
     // An encrypted key in the same file is no error here. Its first lines are not base64.
     let is_from_key =
@@ -69,7 +71,7 @@ pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsErro
 /// # Errors
 /// [`TlsError`].
 pub fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let text = read(file)?;
+    let text = read(file, FILE_BYTES_MAX)?;
     PrivateKeyDer::from_pem_slice(&text).map_err(|error| match error {
         pem::Error::NoItemsFound | pem::Error::Base64Decode(_) if is_encrypted(&text) => unusable(
             file,
@@ -83,10 +85,17 @@ pub fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
 
 /// All revocation lists in a file, at least one.
 pub(super) fn revocation_lists(file: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
-    let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&read(file)?).collect();
-    let lists = Some(lists.map_err(|error| section_error(file, &error))?).filter(|lists| !lists.is_empty());
-    let remedy = "save it as ASCII text; for a binary list: openssl crl -inform der -in FILE -out NEW";
-    lists.ok_or_else(|| unusable(file, "holds no revocation list in PEM form", remedy))
+    let text = read(file, LIST_FILE_BYTES_MAX)?;
+    let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&text).collect();
+    let lists = lists.map_err(|error| section_error(file, &error))?;
+    if !lists.is_empty() {
+        return Ok(lists);
+    }
+    let problem = "holds no revocation list in PEM form";
+    Err(match wrong_encoding(&text) {
+        Some((found, remedy)) => unusable(file, format!("{problem}, but {found}"), remedy),
+        None => unusable(file, problem, "for a binary list: openssl crl -inform der -in FILE -out NEW"),
+    })
 }
 
 /// Call this before a repeated reading: opening a named pipe would block until another process writes to it.
@@ -98,14 +107,23 @@ pub fn check_regular_file(file: &Path) -> Result<(), TlsError> {
     if is_other { Err(problem(file, "is not a regular file".to_owned())) } else { Ok(()) }
 }
 
-fn read(file: &Path) -> Result<Vec<u8>, TlsError> {
+fn read(file: &Path, bytes_max: u64) -> Result<Vec<u8>, TlsError> {
     let mut bytes = Vec::new();
-    let result = File::open(file).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+    let result = File::open(file).and_then(|file| file.take(bytes_max + 1).read_to_end(&mut bytes));
     result.map_err(|error| problem(file, format!("cannot be read: {error}")))?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(problem(file, format!("is larger than {FILE_BYTES_MAX} bytes")));
+    if bytes.len() as u64 > bytes_max {
+        return Err(problem(file, format!("is larger than {bytes_max} bytes")));
     }
-    Ok(split_joined_sections(&bytes))
+    if memmem::find(&bytes, BEGIN).is_none() {
+        return Ok(bytes);
+    }
+    Ok(without_indentation(&split_joined_sections(&bytes)))
+}
+
+/// Sections that were copied out of a YAML file are indented.
+fn without_indentation(text: &[u8]) -> Vec<u8> {
+    let lines: Vec<&[u8]> = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_start).collect();
+    lines.join(&b'\n')
 }
 
 /// Makes each section start at the beginning of a line, because the parser finds no other sections. Before a section
@@ -134,8 +152,8 @@ fn is_encrypted(text: &[u8]) -> bool {
 /// The error for a file without a section of the wanted kind. It says what the file has instead.
 fn missing_section(file: &Path, text: &[u8], expected: &str, wrong_contents: &[WrongContent]) -> TlsError {
     let is_key = expected == "private key";
-    let (found, remedy) = if text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff") {
-        ("text in UTF-16", "save it as UTF-8 or ASCII")
+    let (found, remedy) = if let Some(wrong) = wrong_encoding(text) {
+        wrong
     } else if is_pkcs12(text) {
         let remedy = match is_key {
             true => "take the key out: (umask 077; openssl pkcs12 -in FILE -nocerts -nodes -out NEW)",
@@ -155,6 +173,24 @@ fn missing_section(file: &Path, text: &[u8], expected: &str, wrong_contents: &[W
         return unusable(file, problem, "name a file with a line that begins with `-----BEGIN`");
     };
     unusable(file, format!("holds no {expected} in PEM form, but {found}"), remedy)
+}
+
+/// What a file is and what to do, if the file has the right content in another encoding.
+fn wrong_encoding(text: &[u8]) -> Option<(&'static str, &'static str)> {
+    if text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff") {
+        return Some(("text in UTF-16", "save it as UTF-8 or ASCII"));
+    }
+    match text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text).trim_ascii_start() {
+        // These letters stand for `-----BEGIN`, and for the first bytes of DER.
+        text if text.starts_with(b"LS0tLS1CRUdJT") => {
+            Some(("PEM in base64, as in a Secret of Kubernetes", "decode it: base64 -d FILE > NEW"))
+        }
+        [b'M', b'I', b'G'..=b'I', ..] => Some((
+            "base64 without the lines `-----BEGIN` and `-----END`",
+            "add these two lines, or export it again as PEM",
+        )),
+        _ => None,
+    }
 }
 
 /// Whether this is a DER sequence (tag 0x30) whose length field has one or two bytes, as in all certificates and most
@@ -209,6 +245,10 @@ mod tests {
         assert_eq!(read(&[b"F\xfcr den Shop\r\n", &one, b"\xe4\n", &two]), both, "notes in Latin-1");
         let crlf = String::from_utf8(one.clone()).unwrap().replace('\n', " \r\n");
         assert_eq!(read(&[BYTE_ORDER_MARK, crlf.as_bytes()]), Ok(first.clone()));
+        for indentation in ["    ", "\t"] {
+            let indented = String::from_utf8(one.clone()).unwrap().replace('\n', &format!("\n{indentation}"));
+            assert_eq!(read(&[indentation.as_bytes(), indented.as_bytes(), &two]), both);
+        }
         let note = b"# Keep the -----BEGIN CERTIFICATE----- line as it is\n";
         assert_eq!(read(&[note, &one]), Ok(first), "a line that only speaks of a section begins none");
     }
@@ -236,6 +276,8 @@ mod tests {
             (pkcs12, "-nokeys", "-nocerts"),
             (b"\x30\x82\x01\x00\x30\x82".to_vec(), "openssl x509 -inform der", "openssl pkey -inform der"),
             (b"\xff\xfe-\0-\0".to_vec(), "UTF-16", "UTF-16"),
+            (b"LS0tLS1CRUdJTiBDRVJU".to_vec(), "base64 -d", "base64 -d"),
+            (b"MIIBszCC\nAVmgAwIB\n".to_vec(), "without the lines", "without the lines"),
             (b"".to_vec(), "no certificate", "no private key"),
         ] {
             std::fs::write(&file, &bytes).unwrap();

@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 use ringway_admin::{AdminSources, CertificateDates};
 use ringway_proxy::TlsRenewer;
 use ringway_proxy::metrics::{Metric, Metrics, RegisterError, Series};
-use ringway_proxy::tls::LoadedFiles;
+use ringway_proxy::tls::{ClientAuthNotice, LoadedFiles};
 use ringway_reason::finding::{Code, Finding, Subject};
 
 use self::renewal::Renewal;
@@ -143,7 +143,21 @@ impl Certificates {
             let remedy = format!("check {}; the old contents stay in use meanwhile", paths.join(" and "));
             Some(Finding::warning(Code::CertificateUnreadable, Subject::Process, fault, remedy))
         };
-        self.renewals().iter().filter_map(finding).collect()
+        let mut findings: Vec<_> = self.renewals().iter().filter_map(finding).collect();
+        findings.extend(self.findings_of_client_auth());
+        findings
+    }
+
+    fn findings_of_client_auth(&self) -> Vec<Finding> {
+        // All listeners have the same files.
+        let in_use = self.renewer.in_use();
+        let Some(auth) = in_use.iter().find_map(LoadedFiles::client_auth) else { return Vec::new() };
+        let finding = |ClientAuthNotice { setting, file, problem, consequence, remedy }| {
+            let fault =
+                format!("`edge.client_tls.{setting}`, {}: {problem}, so {consequence}", file.display());
+            Finding::warning(Code::Certificate, Subject::Process, fault, remedy)
+        };
+        auth.notices().into_iter().map(finding).collect()
     }
 
     fn renewals(&self) -> MutexGuard<'_, Vec<Renewal<LoadedFiles>>> {
