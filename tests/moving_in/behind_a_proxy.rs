@@ -1,4 +1,4 @@
-//! docs/guide/migrating.md: nginx, HAProxy or Caddy in front of two ringways.
+//! docs/guide/behind-a-proxy.md: nginx, HAProxy or Caddy in front of two ringways.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -49,7 +49,7 @@ pub(super) fn open_websocket(url: &str, target: &str) -> String {
 fn start_ringway(dir: &Path, name: &str, servers: &[Server]) -> Proxy {
     let socket = dir.join(format!("{name}.sock"));
     let file = replaced(
-        &with_servers(&block("guide/migrating.md", "yaml"), 8000, servers),
+        &with_servers(&block("guide/behind-a-proxy.md", "yaml"), 8000, servers),
         &[
             (SOCKET, socket.to_str().unwrap()),
             ("\"0.0.0.0:8080\"", "\"127.0.0.1:0\"\n  admin: \"127.0.0.1:0\""),
@@ -79,7 +79,8 @@ fn start_front(dir: &Path, program: &str, replacements: &[(&str, &str)]) -> (Pro
             &["run", "--adapter", "caddyfile", "--config"],
         ),
     };
-    let file = replaced(&replaced(&block("guide/migrating.md", program), &[(listen, &own)]), replacements);
+    let file =
+        replaced(&replaced(&block("guide/behind-a-proxy.md", program), &[(listen, &own)]), replacements);
     fs::write(&path, file.replace("\nhttp {", &format!("\n{NGINX_PATHS}"))).unwrap();
     let mut command = Command::new(program);
     command.envs(["HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME"].map(|name| (name, dir)));

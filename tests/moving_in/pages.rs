@@ -41,8 +41,8 @@ fn each_url_has_one_cache_and_the_origin_serves_without_caches() {
 fn check_recognises_the_files_of_other_proxies_and_names_a_page() {
     let envoy = "admin: {}\nstatic_resources:\n  listeners: []\n".to_owned();
     let traefik = "http:\n  routers:\n    web: { service: web }\n".to_owned();
-    let ours =
-        ["nginx", "HAProxy", "Caddy"].map(|name| (name, block("guide/migrating.md", &name.to_lowercase())));
+    let ours = ["nginx", "HAProxy", "Caddy"]
+        .map(|name| (name, block("guide/behind-a-proxy.md", &name.to_lowercase())));
     for (name, file) in ours.into_iter().chain([("Envoy", envoy), ("Traefik", traefik)]) {
         for file in [file.clone(), format!("\u{feff}{}", file.replace('\n', "\r\n"))] {
             assert_refused(&file, &format!("this is a configuration file of {name}"));
