@@ -3,9 +3,9 @@
 use std::fs;
 use std::sync::Arc;
 
-use super::{Site, echoing};
+use super::{Site, block, echoing, with_servers};
 use crate::support::plain::Server;
-use crate::support::{raw, run_ok};
+use crate::support::{eventually, raw, run_ok};
 
 #[test]
 fn only_the_chosen_header_names_the_client_and_an_unknown_client_passes_no_allow() {
@@ -184,7 +184,7 @@ fn route_can_ignore_a_suffix_and_have_its_own_headers_for_head() {
 }
 
 #[test]
-fn spelling_reaches_no_pool_that_routes_and_tables_keep_it_from() {
+fn only_a_parent_segment_keeps_a_request_from_the_pool_of_its_route() {
     let ([app, gate], rows) = (["app", "gate"].map(echoing), tempfile::NamedTempFile::new().unwrap());
     fs::write(&rows, "h1,app\nh2,gate\n").unwrap();
     let site = Site::start(&format!(
@@ -200,7 +200,8 @@ fn spelling_reaches_no_pool_that_routes_and_tables_keep_it_from() {
             [9..12]
             .to_owned()
     };
-    assert_eq!(["GET /%61dmin/s", "GET //admin/s", "GET /t/h1/../h2/x"].map(status), ["404"; 3]);
+    assert_eq!(["GET /a/../admin/s", "GET /t/h1/../h2/x"].map(status), ["404"; 2]);
+    assert_eq!(["GET /%61dmin/s", "GET //admin/s"].map(status), ["200"; 2]);
     assert_eq!(["GET /%61bout", "GET /t/h1/a/../b", "HEAD /page"].map(status), ["200"; 3]);
 }
 
@@ -215,4 +216,45 @@ fn key_with_encoded_slashes_is_served_unless_it_leads_out_of_its_route() {
     assert_eq!(["/", ".json"].map(|end| site.get(&format!("/queues/a%2Fb/jobs{end}"), &[]).status), [200; 2]);
     assert_eq!(["%2F", "%2Fa", "a%2f", ".%2Fa%2Fb", "a..b%2Fc", "1;2"].map(status), [200; 6]);
     assert_eq!(["..%2Fa", "a%2F%2E%2E%2F.."].map(status), [404; 2]);
+}
+
+#[test]
+fn rule_of_the_guide_holds_for_every_route_and_explain_names_it() {
+    let servers = ["web", "canary"].map(echoing);
+    let file = with_servers(&block("guide/access-rules.md", "yaml"), 8000, &servers);
+    let site = Site::start(&format!("{file}trusted: [127.0.0.1/32]\n"));
+    let canary = ("X-Canary", "1");
+    let statuses =
+        ["/admin/users", "//Admin/users", "/admin/login", "/shop"].map(|it| site.get(it, &[canary]).status);
+    assert_eq!(statuses, [403, 403, 200, 200]);
+    let from = |client| site.get("/admin/users", &[canary, ("X-Forwarded-For", client)]).status;
+    assert_eq!(["10.1.1.1", "unknown"].map(from), [200, 403]);
+    let text =
+        run_ok(&["explain", "--admin", &site.proxy.admin, "--from", "192.0.2.1", "--request", "/%61dmin"]);
+    assert!(
+        text.contains("because    front_door.rules[0] refuses the client for the path /admin\n"),
+        "{text}"
+    );
+
+    site.edit("except: { path: /admin/login }", "except: { headers: { X-Debug: false } }");
+    let seen = site.get("/admin/users", &[("X_Debug", "forged")]);
+    assert!(seen.status == 200 && !seen.text().contains("forged"), "{}", seen.text());
+    assert_eq!(site.get("/admin/users", &[("X-Debug", "1")]).status, 403);
+}
+
+#[test]
+fn status_and_the_log_warn_of_a_passed_guard_until_a_reload_mends_it() {
+    let servers = [echoing("a")];
+    let site = Site::in_front_of(
+        &servers,
+        "front_door: { rules: [] }\nroutes:\n  - { match: { query: { room: true } }, key: { query: room } }\n  \
+         - { match: { path: '/admin/**' }, key: { host: true }, allow: [10.0.0.0/8] }",
+    );
+    let rule = "{ match: { path: '/admin/**' }, allow: ['10.0.0.0/8'] }";
+    let status = || site.client.get(&format!("{}/v1/members", site.proxy.admin)).text();
+    eventually("the warning", || status().contains(rule).then_some(()));
+    site.proxy.process.log_with(rule);
+    site.edit("rules: []", &format!("rules: [{rule}]"));
+    eventually("no warning", || (!status().contains("guard_passed")).then_some(()));
+    assert_eq!(site.get("/admin/users?room=1", &[]).status, 403);
 }

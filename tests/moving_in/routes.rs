@@ -162,8 +162,8 @@ fn guards_hold_through_patterns_and_rewrites() {
   - { pool: b }",
     );
     for (path, expected) in [
-        ("/Körbe", 404),
-        ("/K%c3%b6rbe", 404),
+        ("/Körbe", 403),
+        ("/K%c3%b6rbe", 403),
         ("/api/login", 200),
         ("/api/l%6Fgin", 429),
         ("/api/internal", 403),
@@ -179,12 +179,11 @@ fn guards_hold_through_patterns_and_rewrites() {
         ("/u/%2e%2e", 400),
         ("/api/users/7/secrets", 403),
         ("/api/users//7/%73ecrets;a", 403),
-        ("/api//users", 400),
+        ("/api//users", 200),
+        ("/api//internal", 403),
         ("/event/%24a%2Fb%2F%2Fc", 200),
         ("/event/..%2Fa", 404),
-        ("/db/%5Fall", 404),
-        ("/db//_all", 404),
-        ("/db/%2F_all", 404),
+        ("/db/%5Fall", 200),
     ] {
         assert_eq!(status(&site, &format!("GET {path}"), ""), expected, "{path}");
     }
@@ -357,6 +356,6 @@ fn file_with_too_many_patterns_is_refused() {
             "answer: {{}}, match: {{ query: {{ a: {{ pattern: a }} }}, pattern: [{}] }}",
             "a,".repeat(256)
         ),
-        "at most 256 in a file",
+        "at most 256 in the routes",
     );
 }

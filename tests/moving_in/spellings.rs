@@ -1,4 +1,4 @@
-//! docs/guide/access-rules.md, "Path normalisation": generated requests go through a proxy to nginx, Express and Flask.
+//! docs/reference/access-rules.md, "Readings": generated requests go through a proxy to nginx, Express and Flask.
 //!
 //! The servers say which of their handlers has run, so the test does not rely on the proxy's idea of them.
 
@@ -82,6 +82,19 @@ const REWRITING_ROUTES: &str = r#"
   - { match: { path: "/files/{rest...}" }, rewrite: "/public/{rest}", pool: twin }
   - { pool: site }"#;
 const GUARDED_PATTERN: &str = "(admin(/|$)|(login|upload|status|report|v1/models:reload)/?$)";
+/// The same paths as rules, with routes that take requests by other properties, and with the rewrites.
+const RULES: &str = r#"rules: [
+  { match: { host: inner.example }, allow: [192.0.2.1] },
+  { match: { path: ["/admin/**", /login, /upload, /status], LIKE_EXPRESS }, except: { path: /admin/a }, allow: [192.0.2.1] },
+  { match: { path: "/v1/models:reload", LIKE_EXPRESS }, deny: [127.0.0.1] },
+  { match: { path: /report, method: GET, LIKE_EXPRESS }, allow: [192.0.2.1] }],"#;
+const ROUTES_BESIDE_RULES: &str = r#"
+  - { match: { pattern: '^/t/[^/]*/(?<rest>.*)' }, rewrite: "/{rest}", pool: twin }
+  - { match: { path: "/api/{rest...}" }, rewrite: "/{rest}", pool: site }
+  - { match: { path: "/files/{rest...}" }, rewrite: "/public/{rest}", pool: twin }
+  - { match: { headers: { X-Role: true } }, pool: site }
+  - { match: { pattern: 's$' }, pool: site }
+  - { pool: site }"#;
 /// What clients put before a path for these routes.
 const PREFIXES: [&str; 10] = ["", "", "/api", "/api", "/files", "/t/a", "/t/a%2Fb", "/t/.", "/t/", "/t/a;b"];
 
@@ -241,13 +254,16 @@ fn send_spellings(name: &str, seed: u64) {
     let dir = tempfile::tempdir().unwrap();
     let (_server, url) = start_server(dir.path(), name);
     let like_express = format!("ignore_case: {0}, ignore_final_slash: {0}", name == "Express");
-    let [guarding, closed, rewriting] = [GUARDING_ROUTES, ONLY_ROUTE, REWRITING_ROUTES].map(|routes| {
+    let files =
+        [("", GUARDING_ROUTES), ("", ONLY_ROUTE), ("", REWRITING_ROUTES), (RULES, ROUTES_BESIDE_RULES)];
+    let [guarding, closed, rewriting, with_rules] = files.map(|(rules, routes)| {
         let list = format!("['{}']", &url["http://".len()..]);
         let twin = if routes.contains("twin") { format!(", twin: {list}") } else { String::new() };
-        Site::start(&format!(
-            "pools: {{ site: {list}{twin} }}\nfront_door: {{ request: {{ remove: [X-User], set: {{ X-Role: -guest }} }} }}\nroutes:{}\n",
-            routes.replace("LIKE_EXPRESS", &like_express).replace("GUARDED", GUARDED_PATTERN)
-        ))
+        let text = format!(
+            "pools: {{ site: {list}{twin} }}\n\
+             front_door: {{ {rules} request: {{ remove: [X-User], set: {{ X-Role: -guest }} }} }}\nroutes:{routes}\n"
+        );
+        Site::start(&text.replace("LIKE_EXPRESS", &like_express).replace("GUARDED", GUARDED_PATTERN))
     });
     assert_eq!(guarding.get("/login", &[]).header("seen"), "guarded-guest", "this uses up the rate limit");
 
@@ -256,19 +272,27 @@ fn send_spellings(name: &str, seed: u64) {
     let (mut speller, mut dangerous, mut harmless, mut rewritten) = (Speller(Random::new(seed)), 0, 0, 0);
     for _ in 0..count {
         let Spelling { request, prefixed, breaks_no_guard, is_public } = speller.spelling();
-        let [direct, guarded, public] =
-            [&url, &guarding.proxy.url, &closed.proxy.url].map(|url| raw(url, request.as_bytes()));
-        let is_kept_out =
-            |response, handlers: &[&str]| handlers.contains(&seen(response)) || seen(response).is_empty();
-        assert!(is_kept_out(&guarded, &["open-guest", "public-guest"]), "{request}\n\n{guarded}");
+        let [direct, guarded, public, by_rules] =
+            [&url, &guarding.proxy.url, &closed.proxy.url, &with_rules.proxy.url]
+                .map(|url| raw(url, request.as_bytes()));
+        let is_kept_out = |response: &str, handlers: &[&str]| {
+            handlers.contains(&seen(response)) || seen(response).is_empty()
+        };
+        for response in [&guarded, &by_rules] {
+            assert!(is_kept_out(response, &["open-guest", "public-guest"]), "{request}\n\n{response}");
+        }
         assert!(is_kept_out(&public, &["public-guest"]), "{request}\n\n{public}");
-        for (response, must_be_served) in [(&guarded, breaks_no_guard), (&public, is_public)] {
+        for (response, must_be_served) in
+            [(&guarded, breaks_no_guard), (&by_rules, breaks_no_guard), (&public, is_public)]
+        {
             let is_refused = seen(response).is_empty() && !seen(&direct).is_empty();
             assert!(!(must_be_served && is_refused), "{request}\n\n{response}");
         }
-        let response = raw(&rewriting.proxy.url, prefixed.as_bytes());
-        assert!(is_kept_out(&response, &["open-guest", "public-guest"]), "{prefixed}\n\n{response}");
-        rewritten += usize::from(prefixed != request && seen(&response) == "public-guest");
+        for site in [&rewriting, &with_rules] {
+            let response = raw(&site.proxy.url, prefixed.as_bytes());
+            assert!(is_kept_out(&response, &["open-guest", "public-guest"]), "{prefixed}\n\n{response}");
+            rewritten += usize::from(prefixed != request && seen(&response) == "public-guest");
+        }
         dangerous += usize::from(seen(&direct).starts_with("guarded"));
         harmless += usize::from(breaks_no_guard);
     }
@@ -276,7 +300,7 @@ fn send_spellings(name: &str, seed: u64) {
         "{name}: of {count} requests, {dangerous} reach a guarded handler without the proxy, and {harmless} break no guard; \
          {rewritten} reach the public handler by a rewrite"
     );
-    assert!(dangerous > count / 10 && harmless > count / 10 && rewritten > count / 30);
+    assert!(dangerous > count / 10 && harmless > count / 10 && rewritten > count / 15);
 }
 
 #[test]

@@ -46,6 +46,8 @@ const REDIS_SEEDS: u64 = 10_000;
 const COMPANION_SEEDS: u64 = 5_000;
 /// Number of generated requests that `spellings` sends.
 const SPELLINGS: u32 = 100_000;
+/// Number of generated files that `access-rules` judges requests by.
+const RULE_FILES: u32 = 10_000;
 /// Number of rooms that `rooms` opens.
 const ROOMS: u32 = 1_000;
 
@@ -98,6 +100,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "tracing" => tracing(),
         "companions" => companions(),
         "spellings" => moving_in("spellings", ("RINGWAY_SPELLINGS", SPELLINGS)),
+        "access-rules" => access_rules(),
         "rooms" => moving_in("many_rooms", ("RINGWAY_ROOMS", ROOMS)),
         "mutants" => mutants(),
         "schedules" => sim::seeds("schedule", SCHEDULES),
@@ -170,6 +173,7 @@ fn unknown(problem: &str) -> Result<()> {
          store-clients [PROGRAM]  ccache and zarr at the manual's cluster, while nodes join, crash and restart\n  \
          tracing      spans between OpenTelemetry's SDK and its decoder: a killed node, gRPC, queues, broken collectors\n  \
          spellings    {SPELLINGS} spellings of paths, hosts and header names through a proxy to nginx, Express and Flask\n  \
+         access-rules {RULE_FILES} generated files with rules, with guards in routes and with neither, each with requests\n  \
          rooms        for how long {ROOMS} rooms are split in a rolling restart, a join and a drain\n  \
          half-broken [FAULT]  a node with one broken port, link, disk or clock, or too little time; needs root\n  \
          overload [WORKLOAD]  a storage cluster at two and four times its highest rate, under an audit; needs root\n  \
@@ -456,6 +460,11 @@ fn certificates() -> Result<()> {
     tools::install_missing(&[tools::GRPCIO])?;
     let options = ["certificates::", "--include-ignored", "--nocapture", "--test-threads", "16"];
     run_tests("test", &ALL_PROCESSES, &options, &[])
+}
+
+fn access_rules() -> Result<()> {
+    let selection = ["ringway-config", "--test", "access"];
+    run_tests("test", &selection, &["--nocapture"], &[("RINGWAY_RULE_FILES", &RULE_FILES.to_string())])
 }
 
 /// Runs a module of `tests/moving_in/` at a larger size, one test after the other.

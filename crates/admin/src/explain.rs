@@ -8,8 +8,8 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str};
 use ringway_dispatch::SharedRamp;
-use ringway_proxy::key::{RoutedSample, RoutingHead};
-use ringway_proxy::{KeySource, Reason, RouteOptions, RoutingOptions, StickySession};
+use ringway_proxy::key::{OwnResponse, RoutedSample, RoutingHead, Unroutable};
+use ringway_proxy::{AccessRule, KeySource, Reason, RouteOptions, RoutingOptions, StickySession};
 use ringway_route::{
     Access, Affinity, AffinityCause, BackendStates, Chooser, HealthView, NodeLoads, PickOutcome, PickReason,
     PoolKind,
@@ -245,20 +245,27 @@ pub(super) async fn request(
     }
     let head = RoutingHead { method: &method, uri: &uri, headers: &headers };
     let options = (state.sources.routing)();
-    let sender = sample.client.map(|peer| options.client(&headers, peer));
-    let RoutedSample { found, place, rewritten, guarded_by } = route_of(&options, &sample, head)?;
+    let (routed, own_response) = decide(&options, &sample, head)?;
+    let RoutedSample { found, place, rewritten, .. } = match (routed, &own_response) {
+        (Ok(routed), _) => routed,
+        // The guards come first, so a client that they refuse learns nothing about routes and keys.
+        (Err(_), Some(own)) if own.status == Reason::AddressDenied.status() => {
+            return Ok(RequestExplanation {
+                route: own.route.map_or("none", |at| &options.routes[at].name).to_owned(),
+                own_status: Some(own.status),
+                own_cause: Some(own.cause.clone()),
+                ..RequestExplanation::default()
+            });
+        }
+        (Err(unroutable), _) => return Err(refusal(&options.routes, &sample, unroutable)),
+    };
     let route = &options.routes[found.route];
     let policy = options.policies.get(&route.name);
-    let of_all = options.front_door.clone().unwrap_or_default();
-    let own_door = policy.and_then(|policy| policy.front_door.as_ref());
-    let door = own_door.map_or_else(|| of_all.clone(), |own| own.behind(&of_all));
-    let doors = [vec![Arc::new(door)], guarded_by].concat();
-    let is_refused = sender.is_some_and(|sender| !doors.iter().all(|door| door.admits_client(&sender)));
-    let answer = doors.iter().find_map(|door| door.answer.as_ref()).map(|answer| answer.status.as_u16());
     let of_route = RequestExplanation {
         route: route.name.clone(),
         rewritten: rewritten.as_ref().map(ToString::to_string),
-        own_status: is_refused.then_some(Reason::AddressDenied.status()).or(answer),
+        own_status: own_response.as_ref().map(|own| own.status),
+        own_cause: own_response.map(|own| own.cause),
         backup: policy.and_then(|policy| policy.backup_pool.clone()),
         diverted_by: policy.and_then(|policy| match policy.busy {
             Some(_) => Some("busy".to_owned()),
@@ -309,52 +316,64 @@ pub(super) async fn request(
     })
 }
 
-/// The route and the key of a sample, or why the proxy would refuse it.
-fn route_of<'r>(
+/// The route and the key of a sample, and the response of the front door.
+type SampleDecision<'r> = (Result<RoutedSample<'r>, Unroutable>, Option<OwnResponse>);
+
+/// Decides about a sample as a worker does.
+///
+/// # Errors
+/// The decision depends on the listener's port, and the sample names none.
+fn decide<'r>(
     options: &RoutingOptions,
     sample: &SampleRequest,
     head: RoutingHead<'r>,
-) -> Result<RoutedSample<'r>, AdminRefusal> {
-    let (routes, body) = (&options.routes, Bytes::from(sample.body.clone().unwrap_or_default()));
-    let client = sample.client.map(|peer| options.client(head.headers, peer).address);
-    let at_port = |port| options.route_sample((head, body.clone()), client, port);
-    let port = sample
-        .port
-        .or_else(|| head.headers.get(header::HOST)?.to_str().ok()?.rsplit_once(':')?.1.parse().ok());
-    let routed = at_port(port.unwrap_or_default());
-    let ports: BTreeSet<u16> =
-        options.policies.values().flat_map(|it| &it.conditions.ports).copied().collect();
-    if let Some(other) = ports.into_iter().find(|other| port.is_none() && at_port(*other) != routed) {
-        let next = format!("write the listener's port into the URL, like `http://HOST:{other}/…`");
+) -> Result<SampleDecision<'r>, AdminRefusal> {
+    let body = Bytes::from(sample.body.clone().unwrap_or_default());
+    let client = sample.client.map(|peer| options.client(head.headers, peer));
+    let at_port = |port| {
+        let routed = options.route_sample((head, body.clone()), client.map(|it| it.address), port);
+        (routed, options.judge_sample((head, body.clone()), client.as_ref(), port))
+    };
+    let in_host = || head.headers.get(header::HOST)?.to_str().ok()?.rsplit_once(':')?.1.parse().ok();
+    if let Some(port) = sample.port.or_else(in_host) {
+        return Ok(at_port(port));
+    }
+    let of_routes = options.policies.values().map(|policy| &policy.conditions);
+    let of_rules = options.access_rules.iter().flat_map(AccessRule::all_matches).map(|it| &it.conditions);
+    let ports: BTreeSet<u16> = of_routes.chain(of_rules).flat_map(|it| &it.ports).copied().collect();
+    let at_other_port = at_port((1..=u16::MAX).find(|port| !ports.contains(port)).unwrap_or_default());
+    if let Some(port) = ports.into_iter().find(|port| at_port(*port) != at_other_port) {
+        let next = format!("write the listener's port into the URL, like `http://HOST:{port}/…`");
         return Err(AdminRefusal::bad_request(
             "bad_request",
             "the route depends on the port".to_owned(),
             next,
         ));
     }
-    routed.map_err(|(reason, route)| {
-        let route = route.map(|at| &routes[at]);
-        let names: Vec<_> = routes.iter().map(|route| format!("`{}`", route.name)).collect();
-        let detail = match reason {
-            Reason::NoRoute => format!("no route matches; the routes are {}", names.join(", ")),
-            _ => {
-                route.and_then(|route| route.key_problem(reason)).unwrap_or_else(|| reason.title().to_owned())
-            }
-        };
-        let next = match route.filter(|_| reason == Reason::KeyMissing) {
-            Some(route) if route.key.has_certificate() => {
-                "a sample has no certificate; give the certificate's name as the key: `ringway explain NAME`"
-            }
-            Some(route) if route.key.has_body() => {
-                "give a body that has the key: `--body JSON` or `--body @FILE`"
-            }
-            Some(_) if sample.client.is_none() => {
-                "add the part of the request that holds the key; for a client's address, use `--from ADDRESS`"
-            }
-            _ => "correct the request: the proxy refuses it with the same message",
-        };
-        AdminRefusal::bad_request(reason.label(), detail, next)
-    })
+    Ok(at_other_port)
+}
+
+/// Why the proxy would refuse a sample that has no route or no key.
+fn refusal(routes: &[RouteOptions], sample: &SampleRequest, (reason, route): Unroutable) -> AdminRefusal {
+    let route = route.map(|at| &routes[at]);
+    let names: Vec<_> = routes.iter().map(|route| format!("`{}`", route.name)).collect();
+    let detail = match reason {
+        Reason::NoRoute => format!("no route matches; the routes are {}", names.join(", ")),
+        _ => route.and_then(|route| route.key_problem(reason)).unwrap_or_else(|| reason.title().to_owned()),
+    };
+    let next = match route.filter(|_| reason == Reason::KeyMissing) {
+        Some(route) if route.key.has_certificate() => {
+            "a sample has no certificate; give the certificate's name as the key: `ringway explain NAME`"
+        }
+        Some(route) if route.key.has_body() => {
+            "give a body that has the key: `--body JSON` or `--body @FILE`"
+        }
+        Some(_) if sample.client.is_none() => {
+            "add the part of the request that holds the key; for a client's address, use `--from ADDRESS`"
+        }
+        _ => "correct the request: the proxy refuses it with the same message",
+    };
+    AdminRefusal::bad_request(reason.label(), detail, next)
 }
 
 /// Explains to which server this process would send a request with a sticky cookie.

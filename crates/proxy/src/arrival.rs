@@ -226,7 +226,8 @@ impl<'r> Arrival<'r> {
         };
         facts.set_route(Some(routing_key.route), core);
         let limits = &core.limits[routing_key.route];
-        if core.has_front_doors() || (limits.has_plain_servers && front_door::is_ambiguous(head.uri.path())) {
+        let may_leave_route = |path| front_door::is_ambiguous(path) && front_door::has_parent_segment(path);
+        if core.has_front_doors() || (limits.has_plain_servers && may_leave_route(head.uri.path())) {
             let passage = front_door::admit(core, head, Some(routing_key.hashed()), peer, sender, facts)?;
             if let Some(routing) = Routing::unless_open(passage) {
                 return Ok(routing);

@@ -569,6 +569,7 @@ pub(crate) fn needs_named_client(options: &RoutingOptions) -> bool {
     !options.trusted.is_empty()
         && (options.access_log.is_some()
             || options.front_door.is_some()
+            || !options.access_rules.is_empty()
             || options.https_port.is_some()
             || options.headers.forwarded
             || options.headers.x_forwarded
@@ -602,8 +603,8 @@ pub(crate) fn inspected_headers(options: &RoutingOptions) -> InspectedHeaders {
         names.extend(client::FIELDS.into_iter().chain([client::X_FORWARDED_PROTO]));
         names.extend(options.headers.client_field.clone());
     }
-    names
-        .extend(crate::router_core::front_doors(options).iter().flatten().flat_map(crate::FrontDoor::fields));
+    names.extend(options.access_rules.iter().flat_map(crate::AccessRule::header_names).cloned());
+    names.extend(crate::front_door::front_doors(options).iter().flatten().flat_map(crate::FrontDoor::fields));
     names.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
     names.dedup();
     InspectedHeaders::by_router(names).with_x_forwarded(adds_forwarded)

@@ -19,7 +19,7 @@ pub use derived::{KeyPattern, KeyPatternError};
 pub(crate) use json::JsonBody;
 pub use json::JsonPointer;
 pub use ringway_http::client::address as client_address;
-pub use sample::RoutedSample;
+pub use sample::{OwnResponse, RoutedSample};
 
 /// The parts of a request's head that routing reads.
 #[derive(Debug, Clone, Copy)]
@@ -332,12 +332,12 @@ fn target<'r>(head: RoutingHead<'r>) -> &'r [u8] {
 
 /// The raw value of the query's first parameter with this name.
 fn raw_parameter<'r>(head: RoutingHead<'r>, name: &str) -> Result<&'r [u8], Reason> {
-    raw_parameters(head.uri, name).next().ok_or(Reason::KeyMissing)
+    raw_parameters(head.uri.query().unwrap_or_default(), name).next().ok_or(Reason::KeyMissing)
 }
 
 /// The raw values of all parameters with this name. The name in the query may be encoded, too.
-pub(crate) fn raw_parameters<'r>(uri: &'r Uri, name: &str) -> impl Iterator<Item = &'r [u8]> {
-    uri.query().unwrap_or_default().split('&').filter_map(move |pair| {
+pub(crate) fn raw_parameters<'q>(query: &'q str, name: &str) -> impl Iterator<Item = &'q [u8]> {
+    query.split('&').filter_map(move |pair| {
         let (raw_name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let is_same = raw_name == name
             || form_decoded(raw_name.as_bytes()).is_ok_and(|decoded_name| *decoded_name == *name.as_bytes());

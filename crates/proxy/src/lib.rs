@@ -137,8 +137,8 @@ pub use claim::Claim;
 pub use embed::{EmbedError, EmbeddedBody, EmbeddedRouter, Stopped};
 pub use error::Problem;
 pub use front_door::{
-    Cors, Exemption, FixedAnswer, FrontDoor, HeaderChange, HeaderTemplate, HeaderTemplateError, RateLimit,
-    RateLimitSubject, is_protected_header,
+    AccessRule, Cors, Exemption, FixedAnswer, FrontDoor, GuardOverlap, HeaderChange, HeaderTemplate,
+    HeaderTemplateError, RULES_MAX, RateLimit, RateLimitSubject, RequestMatch, RuleFlaw, is_protected_header,
 };
 pub use headers::{ADDED_BYTES_MAX, check_head};
 pub use hints::ClaimHints;
@@ -159,6 +159,7 @@ pub use rewrite::{PassedGuard, PathRewrite};
 pub use ringway_dispatch::BusyOptions;
 pub use ringway_dispatch::{PoolHold, PoolOptions, PoolSource};
 pub use ringway_http::body::{Body, BoxError};
+pub use ringway_http::client::Client;
 pub use ringway_http::fields::ADDED_FIELDS_MAX;
 pub use ringway_http::{edge, tls};
 pub use ringway_route::queue::QueueOptions;

@@ -1,5 +1,7 @@
 //! Which route a request takes.
 
+use std::borrow::Cow;
+
 use http::{HeaderName, HeaderValue, Method, Uri, header};
 use ringway_route::Reason;
 
@@ -45,6 +47,8 @@ pub(crate) struct Conditions {
     takes_unnamed: bool,
     /// The route would refuse a preflight.
     refuses_preflights: bool,
+    /// The headers of `of_policy` that the front door removes from all requests.
+    removed_headers: Vec<HeaderName>,
 }
 
 /// The routes in their order, with [`Conditions::of_all`].
@@ -128,17 +132,18 @@ impl Conditions {
         let door_of = |route: &RouteOptions| options.policies.get(&route.name)?.front_door.as_ref();
         let has_cors = |route: &RouteOptions| door_of(route).is_some_and(|door| door.cors.is_some());
         let last_with_cors = options.routes.iter().rposition(has_cors);
+        let removed = options.removed_headers();
         let of_route = |(at, route): (usize, &RouteOptions)| {
             let (has_cors, refuses) =
                 (has_cors(route), door_of(route).is_some_and(FrontDoor::refuses_clients));
             // The later request may belong to a later route, so a route in doubt must not spoil that route's preflight.
             let is_harmless = !refuses && last_with_cors <= Some(at);
+            let of_policy =
+                options.policies.get(&route.name).map(|it| it.conditions.clone()).unwrap_or_default();
+            let names = of_policy.headers.iter().map(|(name, _)| name);
             Self {
-                of_policy: options
-                    .policies
-                    .get(&route.name)
-                    .map(|it| it.conditions.clone())
-                    .unwrap_or_default(),
+                removed_headers: names.filter(|name| removed.contains(name)).cloned().collect(),
+                of_policy,
                 takes_named: has_cors || is_harmless,
                 takes_unnamed: has_cors && is_harmless,
                 refuses_preflights: refuses && !has_cors,
@@ -151,10 +156,8 @@ impl Conditions {
 
     fn fit_headers(&self, head: RoutingHead<'_>) -> Result<bool, Reason> {
         self.of_policy.headers.iter().try_fold(true, |is_met, (name, condition)| {
-            let authority = head.uri.authority().filter(|_| name == header::HOST);
-            let values = head.headers.get_all(name).iter().map(HeaderValue::as_bytes).map(<[u8]>::trim_ascii);
-            let mut values = values.chain(authority.map(|it| it.as_str().as_bytes())).peekable();
-            if values.peek().is_none() && is_preflight(head) {
+            let mut values = header_values(head, name, &self.removed_headers).peekable();
+            if values.peek().is_none() && is_preflight(head) && !self.removed_headers.contains(name) {
                 return Ok(is_met && self.may_fit_after_preflight(head, name, condition));
             }
             Ok(is_met && condition.is_met(values)?)
@@ -194,11 +197,27 @@ impl RouteConditions {
 
     pub(crate) fn fit_request_line(&self, method: &Method, uri: &Uri) -> Result<bool, Reason> {
         self.query.iter().try_fold(allows(&self.methods, method), |is_met, (name, condition)| {
-            let values = key::raw_parameters(uri, name)
-                .map(|raw| form_decoded(raw).unwrap_or_else(|_| leniently_decoded(raw).into()));
-            Ok(is_met && condition.is_met(values)?)
+            Ok(is_met && condition.is_met(parameter_values(uri.query().unwrap_or_default(), name))?)
         })
     }
+}
+
+/// The values of a header, as conditions see them.
+pub(crate) fn header_values<'r>(
+    head: RoutingHead<'r>,
+    name: &HeaderName,
+    removed: &[HeaderName],
+) -> impl Iterator<Item = &'r [u8]> + use<'r> {
+    let fields = (!removed.contains(name)).then(|| head.headers.get_all(name));
+    let values = fields.into_iter().flatten().map(HeaderValue::as_bytes).map(<[u8]>::trim_ascii);
+    let authority = if name == header::HOST { head.uri.authority() } else { None };
+    values.chain(authority.map(|it| it.as_str().as_bytes()))
+}
+
+/// The decoded values of a query parameter.
+pub(crate) fn parameter_values<'q>(query: &'q str, name: &str) -> impl Iterator<Item = Cow<'q, [u8]>> {
+    key::raw_parameters(query, name)
+        .map(|raw| form_decoded(raw).unwrap_or_else(|_| leniently_decoded(raw).into()))
 }
 
 fn covers<T: PartialEq>(wide: &[T], narrow: &[T]) -> bool {
@@ -206,7 +225,7 @@ fn covers<T: PartialEq>(wide: &[T], narrow: &[T]) -> bool {
 }
 
 impl ValueCondition {
-    fn is_met(&self, mut values: impl Iterator<Item = impl AsRef<[u8]>>) -> Result<bool, Reason> {
+    pub(crate) fn is_met(&self, mut values: impl Iterator<Item = impl AsRef<[u8]>>) -> Result<bool, Reason> {
         match self {
             Self::Present => Ok(values.next().is_some()),
             Self::Absent => Ok(values.next().is_none()),

@@ -18,7 +18,7 @@ use ringway_topology::{KEY_BYTES_MAX, ZoneName};
 use thiserror::Error;
 
 use crate::access_log::AccessLogOptions;
-use crate::front_door::FrontDoor;
+use crate::front_door::{AccessRule, FrontDoor};
 use crate::key::{JsonPointer, KeyPattern};
 use crate::policy::RoutePolicy;
 pub use crate::reads::ReadConsistency;
@@ -55,6 +55,8 @@ pub struct RoutingOptions {
     pub policies: BTreeMap<String, RoutePolicy>,
     /// The front door of all routes, and of requests without a route. Default: none.
     pub front_door: Option<FrontDoor>,
+    /// Which clients may send which requests, whatever route these take. Default: none.
+    pub access_rules: Vec<AccessRule>,
     /// If this is set, requests over TCP without TLS are redirected to this port of their host. Default: none.
     pub https_port: Option<u16>,
     /// Further services that routes can name, by name. Default: none.
@@ -253,6 +255,20 @@ impl KeySource {
     #[must_use]
     pub fn has_certificate(&self) -> bool {
         self.has(|source| matches!(source, Self::Certificate(_)))
+    }
+
+    /// Whether no request has a key without a certificate.
+    pub(crate) fn demands_certificate(&self) -> bool {
+        match self {
+            Self::Certificate(_) => true,
+            Self::First(sources) => sources.iter().all(Self::demands_certificate),
+            Self::Joined(sources) => sources.iter().any(Self::demands_certificate),
+            Self::AsWritten(source)
+            | Self::AsSent(source)
+            | Self::Lower(source)
+            | Self::Matched(source, _) => source.demands_certificate(),
+            _ => false,
+        }
     }
 
     /// Whether the key may depend on the body.

@@ -18,6 +18,8 @@ const TEXT_BYTES_MAX: usize = 4 << 10;
 const NFA_BYTES_MAX: usize = 512 << 10;
 const DFA_BYTES_MAX: usize = 1 << 20;
 const BUILD_BYTES_MAX: usize = 2 << 20;
+/// Most pairs of states that a comparison of two patterns visits. One DFA has fewer states.
+const SEARCHED_STATES_MAX: usize = DFA_BYTES_MAX / 8;
 
 /// A regular expression over bytes, which may match anywhere in a value. Classes and case are those of ASCII.
 ///
@@ -34,6 +36,16 @@ struct CompiledPattern {
     dfa: dense::DFA<Vec<u32>>,
     /// A DFA knows no groups. This engine visits each pair of state and position at most once.
     groups: BoundedBacktracker,
+}
+
+/// The result of a search for a path.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum PathSearch {
+    Found(String),
+    /// There is no such path.
+    Missing,
+    /// The search would take too long.
+    Undecided,
 }
 
 /// A text that is no [`Pattern`].
@@ -80,6 +92,10 @@ impl Pattern {
         })
     }
 
+    pub(crate) fn ignores_case(&self) -> bool {
+        self.0.ignores_case
+    }
+
     /// The text with which every matching value begins.
     pub(crate) fn prefix(&self) -> &str {
         str::from_utf8(&self.0.prefix).unwrap_or_default()
@@ -107,21 +123,65 @@ impl Pattern {
 
     /// A shortest path that matches.
     pub(crate) fn shortest_path(&self) -> Option<String> {
-        let dfa = &self.0.dfa;
-        let first = dfa.next_state(dfa.start_state(&start::Config::new()).ok()?, b'/');
-        let (mut open, mut seen) = (VecDeque::from([(first, "/".to_owned())]), BTreeSet::new());
-        while let Some((state, path)) = open.pop_front() {
-            if dfa.is_match_state(state) || dfa.is_match_state(dfa.next_eoi_state(state)) {
-                return Some(path);
+        match self.path_in_both(self) {
+            PathSearch::Found(path) => Some(path),
+            PathSearch::Missing | PathSearch::Undecided => None,
+        }
+    }
+
+    /// Looks for a shortest path that matches both patterns.
+    pub(crate) fn path_in_both(&self, other: &Self) -> PathSearch {
+        self.search_path(other, true)
+    }
+
+    /// Looks for a shortest path that matches this pattern, and not the other one.
+    pub(crate) fn path_outside(&self, other: &Self) -> PathSearch {
+        self.search_path(other, false)
+    }
+
+    /// Walks through both DFAs at once, breadth first.
+    fn search_path(&self, other: &Self, other_must_match: bool) -> PathSearch {
+        let dfas = [&self.0.dfa, &other.0.dfa];
+        let [Ok(own_start), Ok(other_start)] = dfas.map(|dfa| dfa.start_state(&start::Config::new())) else {
+            return PathSearch::Undecided;
+        };
+        // A pattern may match anywhere, so a match lasts.
+        let step = |states: [StateID; 2], byte: u8| {
+            [0, 1].map(|at| match dfas[at].is_match_state(states[at]) {
+                true => states[at],
+                false => dfas[at].next_state(states[at], byte),
+            })
+        };
+        let is_match = |at: usize, state| {
+            dfas[at].is_match_state(state) || dfas[at].is_match_state(dfas[at].next_eoi_state(state))
+        };
+        let is_hopeless = |[own, other]: [StateID; 2]| {
+            dfas[0].is_dead_state(own)
+                || if other_must_match { dfas[1].is_dead_state(other) } else { dfas[1].is_match_state(other) }
+        };
+        // One byte stands for all that neither pattern tells apart from it.
+        let mut classes = BTreeSet::new();
+        let mut alphabet: Vec<u8> = (b'a'..=b'~').chain(b'!'..b'a').collect();
+        alphabet.retain(|byte| {
+            !b"?#".contains(byte) && classes.insert(dfas.map(|it| it.byte_classes().get(*byte)))
+        });
+        let mut open = VecDeque::from([(step([own_start, other_start], b'/'), "/".to_owned())]);
+        let mut seen = BTreeSet::new();
+        while let Some((states, path)) = open.pop_front() {
+            if is_match(0, states[0]) && is_match(1, states[1]) == other_must_match {
+                return PathSearch::Found(path);
             }
-            for byte in (b'a'..=b'~').chain(b'!'..b'a').filter(|byte| !matches!(byte, b'?' | b'#')) {
-                let next = dfa.next_state(state, byte);
-                if !dfa.is_dead_state(next) && seen.insert(next) {
-                    open.push_back((next, format!("{path}{}", char::from(byte))));
+            for byte in &alphabet {
+                let next = step(states, *byte);
+                if !is_hopeless(next) && seen.insert(next) {
+                    open.push_back((next, format!("{path}{}", char::from(*byte))));
                 }
             }
+            if seen.len() > SEARCHED_STATES_MAX {
+                return PathSearch::Undecided;
+            }
         }
-        None
+        PathSearch::Missing
     }
 
     pub(crate) fn group_names(&self) -> impl Iterator<Item = &str> {

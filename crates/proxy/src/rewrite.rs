@@ -7,7 +7,7 @@ use ringway_http::http1::unparsed_head::{RawTarget, RewrittenTarget};
 use ringway_route::Reason;
 
 pub use self::guards::PassedGuard;
-pub(crate) use self::guards::{GuardBehind, guards_behind};
+pub(crate) use self::guards::RewriteGuards;
 use crate::front_door::{has_parent_segment, has_several_readings};
 use crate::percent::percent_decoded;
 use crate::template::{ANY_SEGMENT, PathTemplate, TemplateError, is_literal_byte};
@@ -70,7 +70,7 @@ impl PathRewrite {
         } else if !path.bytes().all(is_path_byte) || percent_decoded(path.as_bytes()).is_err() {
             "write the path percent-encoded, as the backend must get it"
         } else if self.from.examples(&|_| None).into_iter().any(refuses_all_below) {
-            "the result must begin with exactly one `/`, so write `{name}` alone only if that group begins with `/`"
+            "the result must begin with `/`, so write `{name}` alone only if that group begins with `/`"
         } else {
             return None;
         })
@@ -99,15 +99,37 @@ impl PathRewrite {
     fn of_text(&self, target: &str) -> Result<String, Reason> {
         let (path, query) = target.split_at(target.find('?').unwrap_or(target.len()));
         let copies = self.copies(path).ok_or(Reason::RewriteRefused)?;
-        let result =
-            Some(self.fill(|at| copies[at])).filter(|it| !it.is_empty()).unwrap_or_else(|| "/".to_owned());
-        // Guards read the whole path in each way, while the backend reads only the copies. Of `/a%2Fb/admin%2Fx`, no
-        // reading has `admin` as the second segment.
-        let misleads_guards = has_several_readings(&result) && has_several_readings(&without(path, &copies));
-        if misleads_guards || escapes(&result) || copies.into_iter().any(has_parent_segment) {
+        let mut result = self.fill(|at| copies[at]);
+        if result.is_empty() {
+            result.push('/');
+        }
+        // Some servers would read `//a/b` as a path at the host `a`.
+        result.drain(..surplus_slashes(&result));
+        if escapes(&result) || copies.into_iter().any(has_parent_segment) {
             return Err(Reason::RewriteRefused);
         }
         Some(result + query).filter(|it| it.len() <= self.target_bytes_max).ok_or(Reason::TargetTooLong)
+    }
+
+    /// Whether guards for clients' paths could miss what the backend reads. They read the whole path in each way, while
+    /// the backend reads only the copies. Of `/a%2Fb/admin%2Fx`, no reading has `admin` as the second segment.
+    pub(crate) fn misleads_guards(&self, path: &str) -> bool {
+        self.copies(path).is_some_and(|copies| {
+            has_several_readings(&self.fill(|at| copies[at])) && has_several_readings(&without(path, &copies))
+        })
+    }
+
+    /// A client's path without the slashes that the rewrite drops from the beginning of its result, if there are some.
+    pub(crate) fn without_merged_slashes(&self, path: &str) -> Option<String> {
+        if !path.contains("//") {
+            return None;
+        }
+        let copies = self.copies(path)?;
+        let surplus = surplus_slashes(&self.fill(|at| copies[at]));
+        let start = copies.first()?.as_ptr().addr().checked_sub(path.as_ptr().addr())?;
+        let (before, copied) = path.split_at_checked(start)?;
+        let count = surplus.min(leading_slashes(copied));
+        (count > 0).then(|| [before, &copied[count..]].concat())
     }
 
     /// The text for each of `parts`.
@@ -126,6 +148,14 @@ impl PathRewrite {
         let parts = self.parts.iter().enumerate();
         parts.fold(self.prefix.clone(), |path, (at, (_, after))| path + text_of(at) + after)
     }
+}
+
+fn leading_slashes(path: &str) -> usize {
+    path.bytes().take_while(|byte| *byte == b'/').count()
+}
+
+fn surplus_slashes(path: &str) -> usize {
+    leading_slashes(path).saturating_sub(1)
 }
 
 /// Whether some server reads a path as one outside of its prefix, or as one of another host.
@@ -184,11 +214,12 @@ mod tests {
             ("^/api(?<rest>.*)", "{rest}", "/apihttp://other.example/", refused),
             ("/{id}/{rest...}", "/{rest}", "/a%40b.c/%c3%bc%2Fd", Ok("/%c3%bc%2Fd")),
             ("/api/{rest...}", "/{rest}", "/api/a..b/...", Ok("/a..b/...")),
-            ("/api/{rest...}", "/{rest}", "/api//other.example", refused),
+            ("/api/{rest...}", "/{rest}", "/api///other.example//a", Ok("/other.example//a")),
+            ("/api/{rest...}", "/{rest}", "/api//\\other.example", refused),
             ("/api/{rest...}", "/{rest}", "/api/\\other.example", refused),
             ("/{a}/{b}", "/f/{a}{b}", "/./%2e", refused),
             ("/{id}/{rest...}", "/{rest}", "/a%2Fb/c%20d", Ok("/c%20d")),
-            ("/{id}/{rest...}", "/{rest}", "/a%2Fb/admin%2Fx", refused),
+            ("/{id}/{rest...}", "/{rest}", "/a%2Fb/c%2Fd", Ok("/c%2Fd")),
             ("/{a}", "/{a}/{a}", &format!("/{}", "x".repeat(50)), Err(Reason::TargetTooLong)),
         ] {
             assert_eq!(rewrite(from, to).unwrap().of_text(sent), expected.map(str::to_owned), "{sent}");
@@ -203,7 +234,7 @@ mod tests {
         ] {
             assert!(rewrite("/{id}", to).is_err(), "{to}");
         }
-        assert!(["^/a(?<r>/.*)", "^/a(?<r>.*)"].iter().all(|from| rewrite(from, "/{r}").is_err()));
+        assert!(rewrite("^/a/(?<r>.*)", "{r}").is_err());
         assert!(["/$metadata", "/{id}:run", "/a%2F{id...}"].iter().all(|to| rewrite("/{id}", to).is_ok()));
     }
 }

@@ -18,15 +18,14 @@ use tokio::time::Instant;
 use crate::access_log::HttpAccessLog;
 use crate::body_memory::SharedBodyMemory;
 use crate::exchange::RequestFacts;
-use crate::front_door::FrontDoor;
+use crate::front_door::{AccessControl, FrontDoor};
 use crate::headers::{self, Identity};
 use crate::ids::RequestIds;
 use crate::limits::RouteLimits;
-use crate::matching::{Conditions, Routes};
+use crate::matching::Routes;
 use crate::metrics::RouteMetrics;
 use crate::metrics::worker::RouteCells;
 use crate::options::{RouteOptions, RoutingOptions, UpstreamOptions};
-use crate::rewrite::{self, GuardBehind};
 use crate::rooms::{Follower, LongConnection};
 use crate::router::RouterWorker;
 use crate::table::WorkerTable;
@@ -40,7 +39,7 @@ const SWEEP_PAUSE_MAX: Duration = Duration::from_secs(10);
 pub(crate) struct PublishedOptions {
     pub(crate) options: Arc<RoutingOptions>,
     pub(crate) dispatch: PublishedDispatch,
-    guards_behind: Arc<[Vec<GuardBehind>]>,
+    access: Arc<AccessControl>,
 }
 
 impl PublishedOptions {
@@ -75,7 +74,8 @@ impl PublishedOptions {
             connections: connection_limits(&options.upstream),
             protocol: HTTP1,
         };
-        Self { guards_behind: rewrite::guards_behind(&options).into(), options: Arc::new(options), dispatch }
+        let options = Arc::new(options);
+        Self { access: Arc::new(AccessControl::new(Arc::clone(&options))), options, dispatch }
     }
 }
 
@@ -114,17 +114,12 @@ pub(crate) struct RouterCore {
     pub(crate) needs_named_client: bool,
     /// The routes in their order.
     routes: Vec<RouteInUse>,
-    /// [`Conditions::of_all`].
-    pub(crate) conditions: Vec<Conditions>,
-    /// [`rewrite::guards_behind`].
-    pub(crate) guards_behind: Arc<[Vec<GuardBehind>]>,
+    pub(crate) access: Arc<AccessControl>,
     /// The bytes of [`UpstreamOptions::body_memory_max`] that all workers use.
     pub(crate) body_memory: Arc<SharedBodyMemory>,
     pub(crate) inspected_headers: InspectedHeaders,
     /// The limits of each route, in the routes' order.
     pub(crate) limits: Vec<RouteLimits>,
-    /// The front door of each route, and then that of requests without a route. Empty if there is none.
-    front_doors: Vec<Option<FrontDoor>>,
     /// The task that sweeps the worker is running.
     is_sweeping: Cell<bool>,
     pub(crate) access_log: Option<Rc<HttpAccessLog>>,
@@ -184,12 +179,10 @@ impl RouterCore {
                 .any(|route| route.key.fields().iter().any(is_added)),
             needs_named_client: headers::needs_named_client(options),
             routes: options.routes.iter().zip(&limits).map(in_use).collect(),
-            conditions: Conditions::of_all(options),
-            guards_behind: Arc::clone(&published.guards_behind),
+            access: Arc::clone(&published.access),
             body_memory: resources.body_memory,
             inspected_headers: headers::inspected_headers(options),
             limits,
-            front_doors: front_doors(options),
             is_sweeping: Cell::new(resources.is_sweeping),
             access_log: resources.access_log,
         })
@@ -217,7 +210,7 @@ impl RouterCore {
     /// The routes with their conditions.
     #[inline]
     pub(crate) fn routes(&self) -> Routes<'_> {
-        (&self.options.routes, &self.conditions)
+        (&self.options.routes, &self.access.conditions)
     }
 
     /// The pool of all routes that name none.
@@ -257,31 +250,13 @@ impl RouterCore {
 
     #[inline]
     pub(crate) fn has_front_doors(&self) -> bool {
-        !self.front_doors.is_empty()
+        self.access.has_doors()
     }
 
     /// The front door of a route, or of requests without a route.
     #[inline]
     pub(crate) fn front_door(&self, route: Option<usize>) -> Option<&FrontDoor> {
-        if !self.has_front_doors() {
-            return None;
-        }
-        self.front_doors.get(route.unwrap_or(self.routes.len()))?.as_ref()
-    }
-
-    /// Whether the proxy answers all requests of a route itself.
-    pub(crate) fn has_answer(&self, route: usize) -> bool {
-        self.front_door(Some(route)).is_some_and(|door| door.answer.is_some())
-    }
-
-    /// Whether two routes lead to the same servers.
-    #[cold]
-    pub(crate) fn have_same_pool(&self, one: usize, other: usize) -> bool {
-        let [one, other] = [one, other].map(|route| {
-            let policy = self.options.policies.get(&self.options.routes[route].name);
-            (self.limits[route].pool, policy.and_then(|policy| policy.pool_by_key.as_ref()))
-        });
-        one == other
+        self.access.door(route)
     }
 
     /// The sender of a request. This must be asked before the headers are changed.
@@ -314,21 +289,6 @@ impl RouterCore {
     fn spawn_sweep(&self) {
         tokio::task::spawn_local(sweep(self.worker.clone()));
     }
-}
-
-pub(crate) fn front_doors(options: &RoutingOptions) -> Vec<Option<FrontDoor>> {
-    // A redirect happens at the door.
-    let of_all = options.front_door.clone().or_else(|| options.https_port.map(|_| FrontDoor::default()));
-    let of_route = |route: &RouteOptions| match options
-        .policies
-        .get(&route.name)
-        .and_then(|policy| policy.front_door.as_ref())
-    {
-        Some(own) => Some(own.behind(of_all.as_ref().unwrap_or(&FrontDoor::default()))),
-        None => of_all.clone(),
-    };
-    let doors: Vec<_> = options.routes.iter().map(of_route).chain([of_all.clone()]).collect();
-    if doors.iter().any(Option::is_some) { doors } else { Vec::new() }
 }
 
 fn connection_limits(options: &UpstreamOptions) -> PoolLimits {

@@ -1,6 +1,7 @@
 //! The paths and hosts that routes match.
 
 mod host;
+mod path_set;
 mod segments;
 
 use std::fmt;
@@ -9,6 +10,7 @@ use std::str::FromStr;
 use thiserror::Error;
 
 pub use self::host::HostPattern;
+pub(crate) use self::path_set::PathSet;
 use self::segments::Template;
 use crate::pattern::{Pattern, PatternError};
 
@@ -187,10 +189,42 @@ impl PathTemplate {
             .collect()
     }
 
+    /// The settings of a `match` that give this template, like `path: '/a/**'`.
+    pub(crate) fn settings(&self) -> Vec<String> {
+        let Some(first) = self.templates.first() else {
+            let mut settings = vec![format!("pattern: {}", yaml_texts(&self.patterns))];
+            if self.patterns.iter().any(Pattern::ignores_case) {
+                settings.push("ignore_case: true".to_owned());
+            }
+            return settings;
+        };
+        let mut settings = vec![format!("path: {}", yaml_texts(self.templates.iter().map(|it| &it.text)))];
+        for (name, is_set) in [
+            ("ignore_case", first.ignores_case),
+            ("ignore_final_slash", first.ignores_final_slash),
+            ("ignore_suffix", first.ignores_suffix),
+        ] {
+            if is_set {
+                settings.push(format!("{name}: true"));
+            }
+        }
+        settings
+    }
+
     /// `false` if no path with this beginning matches.
     pub(crate) fn may_begin_with(&self, beginning: &str) -> bool {
         self.templates.iter().any(|it| it.may_begin_with(beginning))
             || self.patterns.iter().any(|it| it.may_begin_with(beginning.as_bytes()))
+    }
+}
+
+/// One text in the quotes of YAML, or a list of several.
+pub(crate) fn yaml_texts(texts: impl IntoIterator<Item = impl ToString>) -> String {
+    let quoted: Vec<_> =
+        texts.into_iter().map(|text| format!("'{}'", text.to_string().replace('\'', "''"))).collect();
+    match &quoted[..] {
+        [one] => one.clone(),
+        several => format!("[{}]", several.join(", ")),
     }
 }
 

@@ -748,6 +748,9 @@ pub struct RequestExplanation {
     /// The status with which the front door answers, so that no node gets the request.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub own_status: Option<u16>,
+    /// The rule or guard that gives `own_status`, as a sentence.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub own_cause: Option<String>,
     /// Where in the request the key is, in words. `None`: the request has no key, and goes to any healthy node.
     pub key_from: Option<String>,
     /// The explanation of the key.

@@ -22,15 +22,20 @@ pub(super) const KEYS: [&str; 7] = ["request", "response", "allow", "deny", "rat
 const ITEMS_MAX: usize = 64;
 const NETWORKS_MAX: usize = 1_024;
 const RATE_LIMITS_MAX: usize = 4;
-const REFUSED: &str = "clients that are denied, or are not allowed, get 403";
+pub(super) const REFUSED: &str = "clients that are denied, or are not allowed, get 403";
 /// The usual variables of nginx that have no `_` in their names.
 const NGINX_VARIABLES: [&str; 6] = ["host", "scheme", "uri", "args", "hostname", "status"];
 const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
-/// Reads `front_door:` at the top of the file.
-pub(super) fn of_all(root: &Section<'_>) -> Option<FrontDoor> {
-    root.section("front_door", &KEYS).map(|section| read(&section, None))
+/// `front_door:` at the top of the file.
+pub(super) fn section<'t>(root: &Section<'t>) -> Option<Section<'t>> {
+    root.section("front_door", &[&KEYS[..], &["rules"]].concat())
+}
+
+/// Reads the settings of that section, except its rules.
+pub(super) fn of_all(section: &Section<'_>) -> FrontDoor {
+    read(section, None)
 }
 
 /// Reads the settings in a route. `None` if it has none of them.
@@ -40,8 +45,8 @@ pub(super) fn of_route(
     all: Option<&FrontDoor>,
 ) -> Option<FrontDoor> {
     let mut door = FrontDoor { answer: answer(route), exemptions: exemptions(route), ..read(route, path) };
-    if let Some(all) = all.filter(|all| admits_anybody(all) && admits_anybody(&door))
-        && !admits_anybody(&door.behind(all))
+    if let Some(all) = all.filter(|all| all.admits_anybody() && door.admits_anybody())
+        && !door.behind(all).admits_anybody()
     {
         route
             .warn(
@@ -56,10 +61,7 @@ pub(super) fn of_route(
         || !door.deny.is_empty()
         || !door.rate_limits.is_empty()
         || door.answer.is_some();
-    if has_guard
-        && path
-            .is_some_and(|path| !path.has_pattern() && path.to_string().to_ascii_uppercase().contains("%2F"))
-    {
+    if has_guard && has_encoded_slash(path) {
         route
             .warn_in("match", "path", "has `%2F`, and does not guard the same path with `/`")
             .accepted("a route for each of the two paths")
@@ -105,13 +107,7 @@ fn read(section: &Section<'_>, path: Option<&PathTemplate>) -> FrontDoor {
             .because("a setting without a value counts as missing")
             .remedy("list the addresses; to refuse all, write `answer: { status: 403 }`");
     }
-    if !admits_anybody(&door) {
-        section
-            .warn("deny", "covers every address of `allow`, so no client is admitted")
-            .accepted("`allow` alone, which refuses all other clients")
-            .because("`deny` counts first, unlike in nginx")
-            .remedy("take `deny` out");
-    }
+    warn_of_shut_door(section, &door);
     if let Some(field) = section.field("rate_limit") {
         let limits = if field.is_list() { field.items(RATE_LIMITS_MAX) } else { vec![field] };
         door.rate_limits = limits.iter().filter_map(rate_limit).map(Arc::new).collect();
@@ -132,13 +128,19 @@ fn read(section: &Section<'_>, path: Option<&PathTemplate>) -> FrontDoor {
     door
 }
 
-/// Whether some address passes `allow` and `deny`. A door without `allow` is taken to mean its `deny`.
-fn admits_anybody(door: &FrontDoor) -> bool {
-    let is_in = |list: &[IpNet], network: &IpNet| list.iter().any(|other| other.contains(network));
-    let (denied, mut allowed) = (IpNet::aggregate(&door.deny), door.allow.iter().flatten());
-    door.allow.is_empty()
-        || allowed
-            .any(|network| !is_in(&denied, network) && door.allow.iter().all(|list| is_in(list, network)))
+pub(super) fn warn_of_shut_door(section: &Section<'_>, door: &FrontDoor) {
+    if !door.admits_anybody() {
+        section
+            .warn("deny", "covers every address of `allow`, so no client is admitted")
+            .accepted("`allow` alone, which refuses all other clients")
+            .because("`deny` counts first, unlike in nginx")
+            .remedy("take `deny` out");
+    }
+}
+
+/// Whether a template has `%2F`, so that it misses the same path with `/`.
+pub(super) fn has_encoded_slash(path: Option<&PathTemplate>) -> bool {
+    path.is_some_and(|path| !path.has_pattern() && path.to_string().to_ascii_uppercase().contains("%2F"))
 }
 
 fn exemptions(route: &Section<'_>) -> Vec<Exemption> {
@@ -274,7 +276,7 @@ fn header_name(field: &Field<'_>, is_set: bool) -> Option<HeaderName> {
     Some(name)
 }
 
-fn networks(section: &Section<'_>, key: &str, because: &str) -> Option<Vec<IpNet>> {
+pub(super) fn networks(section: &Section<'_>, key: &str, because: &str) -> Option<Vec<IpNet>> {
     let items = section.field(key)?.non_empty_items(NETWORKS_MAX, because);
     let network = |item: &Field<'_>| match item.text()?.parse::<IpAddr>() {
         Ok(address) => Some(address.to_canonical().into()),

@@ -1,10 +1,12 @@
-//! `match:` of a route: which requests take it.
+//! `match:` of a route or an access rule: which requests it is for.
 
 use std::fmt::Display;
+use std::net::SocketAddr;
 use std::num::NonZeroU16;
 use std::str::FromStr;
 
 use http::Method;
+use ringway_proxy::edge::EdgeOptions;
 use ringway_proxy::{HostPattern, PathTemplate, RouteConditions, RouteMatch, ValueCondition};
 
 use crate::problem::echo;
@@ -29,7 +31,7 @@ const KEYS: [&str; 10] = [
 ];
 const BECAUSE: &str = "it says which requests take the route";
 
-/// Reads `match` in the routes of one file.
+/// Reads `match` in the routes of one file, or in its rules.
 pub(super) struct MatchReader {
     /// The ports of the listeners. 0 stands for any.
     ports: Vec<u16>,
@@ -37,13 +39,18 @@ pub(super) struct MatchReader {
 }
 
 impl MatchReader {
-    pub(super) fn new(ports: Vec<u16>) -> Self {
-        Self { ports, pattern_count: 0 }
+    pub(super) fn new(edge: &EdgeOptions) -> Self {
+        let listeners = [&edge.listen].into_iter().chain(&edge.listen_also).chain(&edge.listen_plain);
+        Self { ports: listeners.map(SocketAddr::port).collect(), pattern_count: 0 }
     }
 
     /// `None` if a condition is invalid, because without that condition the route would match too many requests.
     pub(super) fn read(&mut self, route: &Section<'_>) -> Option<(RouteMatch, RouteConditions)> {
-        let Some(field) = route.field("match") else { return Some(Default::default()) };
+        route.field("match").map_or_else(|| Some(Default::default()), |field| self.read_field(&field))
+    }
+
+    /// Like [`Self::read`], for the value of `match` or of `except`.
+    pub(super) fn read_field(&mut self, field: &Field<'_>) -> Option<(RouteMatch, RouteConditions)> {
         let section = field.section(&KEYS)?;
         let paths = self.paths(&section);
         let hosts = one_or_list(&section, "host", ENTRIES_MAX, host);
@@ -104,8 +111,8 @@ impl MatchReader {
         self.pattern_count += 1;
         if self.pattern_count == PATTERNS_MAX + 1 {
             field
-                .refuse("the routes have too many patterns")
-                .accepted(format!("at most {PATTERNS_MAX} in a file"))
+                .refuse("there are too many patterns")
+                .accepted(format!("at most {PATTERNS_MAX} in the routes, and as many in the rules"))
                 .because("a request may try all of them")
                 .remedy("join some with `|`, or write them as `path`");
         }

@@ -1,6 +1,7 @@
 //! Converts the tree to the configuration, section by section. `checks` then compares settings of different sections.
 
 mod access_log;
+mod access_rules;
 mod admin;
 mod backends;
 mod checks;
@@ -179,7 +180,11 @@ fn proxy(root: &Section<'_>, environment: Environment<'_>) -> Option<Config> {
     }
     let mut edge = edge::read(root, &network);
     let mut routing = routing::read(root);
-    routing.front_door = front_door::of_all(root);
+    let mut rule_items = Vec::new();
+    if let Some(section) = front_door::section(root) {
+        routing.front_door = Some(front_door::of_all(&section));
+        rule_items = access_rules::read(&section, &edge, &mut routing);
+    }
     routing.https_port = network::https_port(root, &network, &edge);
     let backends = backends::read(root, &mut routing);
     timeouts::raise_defaults(&mut routing);
@@ -199,8 +204,9 @@ fn proxy(root: &Section<'_>, environment: Environment<'_>) -> Option<Config> {
     let tables = tables::read(root);
     let tracing = tracing::read(root, environment);
     let has_only_redis = has_pools_only && pools::are_all_redis(root);
+    let mut route_items = Vec::new();
     if !has_only_redis || root.has("", "routes") {
-        routes::routes(root, &mut routing, &pools, &edge, &former_proxy);
+        route_items = routes::routes(root, &mut routing, &pools, &edge, &former_proxy);
     } else if !root.has("listen", "data") {
         // No client speaks HTTP, so this listener must not take a port that something else needs.
         network.listen.data.set_port(0);
@@ -212,6 +218,8 @@ fn proxy(root: &Section<'_>, environment: Environment<'_>) -> Option<Config> {
     other_server::keep_pools_awake(&mut pools, &routing);
     routes::check_reads(root, cluster.as_ref(), &routing);
     client_auth::guard_routes(root, &mut routing);
+    access_rules::check_rules(&rule_items, &routing);
+    access_rules::check_routes(&route_items, &routing);
     edge::default_health_path(&mut edge, &routing.routes);
     routing.zone.clone_from(&router.zone);
     checks::check_common(root, &network, &admin, &edge, &routing);

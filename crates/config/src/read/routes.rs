@@ -27,19 +27,20 @@ const LAG_MAX: Duration = Duration::from_secs(3_600);
 /// The ring of another proxy that places the keys of a pool, or of the nodes that are in no pool.
 pub(super) type FormerProxy<'p> = &'p dyn Fn(Option<&str>) -> Option<ProxyRing>;
 
-/// Reads the routes. A proxy needs at least one.
-pub(super) fn routes(
-    root: &Section<'_>,
+/// Reads the routes. A proxy needs at least one. Returns their places in the file, unless one of them is invalid.
+pub(super) fn routes<'t>(
+    root: &Section<'t>,
     options: &mut RoutingOptions,
     pools: &BTreeMap<String, PoolSettings>,
     edge: &EdgeOptions,
     former_proxy: FormerProxy<'_>,
-) {
+) -> Vec<Field<'t>> {
     let because = "without a route every request gets 404";
-    let Some(field) = root.required("routes", "a list of at least one route", because) else { return };
+    let Some(field) = root.required("routes", "a list of at least one route", because) else {
+        return Vec::new();
+    };
     let items = field.non_empty_items(ROUTES_MAX, because);
-    let listeners = [&edge.listen].into_iter().chain(&edge.listen_also).chain(&edge.listen_plain);
-    let mut matches = MatchReader::new(listeners.map(|address| address.port()).collect());
+    let mut matches = MatchReader::new(edge);
     let mut routes: Vec<Option<RouteOptions>> = Vec::new();
     for item in &items {
         routes.push(route(root, item, options, (&mut matches, &routes), edge, former_proxy));
@@ -56,9 +57,11 @@ pub(super) fn routes(
         warn_of_single_path(item, index, &routes);
     }
     options.routes = routes.into_iter().flatten().collect();
-    if options.routes.len() == items.len() {
-        rewrite::check_guards(&items, options);
+    if options.routes.len() != items.len() {
+        return Vec::new();
     }
+    rewrite::check_guards(&items, options);
+    items
 }
 
 /// Warns if a route has a path like `/api/`, and no other route takes the paths below it. In most other proxies, such a

@@ -191,6 +191,10 @@ routes:
 #   request: { set: { X-Real-IP: "{client}" } }
 #   # The same for responses; with `status` only for these; or a list of such changes. Default none.
 #   response: { remove: [Server] }
+#   # Up to 1024 access rules. Each has `match` like a route, `except` with one such section or up to 64, and any of
+#   # `allow`, `deny` and `certificate: required`. All that fit a request apply; see docs/guide/access-rules.md.
+#   # Default none.
+#   rules: [{ match: { path: "/admin/**" }, except: { path: /admin/login }, allow: [10.0.0.0/8] }]
 #   # Only clients with these addresses are served. Default: all.
 #   allow: [10.0.0.0/8]
 #   # Clients with these addresses get 403. Default none.

@@ -100,6 +100,21 @@ macro_rules! front_door_lists {
     };
 }
 
+/// Access rules that have these settings in each place for a `match`.
+macro_rules! rules {
+    ($settings:literal) => {
+        concat!(
+            "{ match: { ",
+            $settings,
+            " }, except: { ",
+            $settings,
+            " }, allow: [a], deny: [a] }, { except: [{ ",
+            $settings,
+            " }] }, "
+        )
+    };
+}
+
 /// The irregular sections that both kinds of proxies have.
 const ROUTES: &str = concat!(
     "
@@ -153,7 +168,12 @@ routes:
   - { answer: {}, response: { status: [200] } }
 front_door: { ",
     front_door!(),
-    ", rate_limit: { requests: 1, except: [a] } }
+    ", rate_limit: { requests: 1, except: [a] }, rules: [",
+    rules!("path: /, host: a, method: A, port: 1, headers: { any-name: a }, query: { any-name: a }"),
+    rules!("path: [/], host: [a], method: [A], port: [1]"),
+    rules!("pattern: a, headers: { any-name: { pattern: a } }, query: { any-name: { pattern: a } }"),
+    rules!("pattern: [a]"),
+    "] }
 "
 );
 

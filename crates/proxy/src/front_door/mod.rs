@@ -1,12 +1,19 @@
 //! What the proxy does itself before and after it forwards a request: it changes headers, answers, refuses and counts.
 //!
-//! This file has the options. [`visit`] applies them to a request, with the guards of every route that one of its
-//! [`readings`] reaches. A proxy without any of them pays a few comparisons.
+//! This file has the options. [`visit`] applies them to a request, with the [`rules`], and with the guards of every route
+//! that one of its [`readings`] reaches. A proxy without any of them pays a few comparisons.
 
+mod access;
 mod cors;
+mod fit;
 mod headers;
+mod match_set;
+mod overlap;
+mod paths;
 mod rate_limit;
 mod readings;
+mod rule_flaws;
+mod rules;
 mod variables;
 mod visit;
 
@@ -18,14 +25,20 @@ use http::{HeaderName, HeaderValue, StatusCode, header};
 use ipnet::IpNet;
 use ringway_http::client::Client;
 
+pub(crate) use access::{AccessControl, Applicant, front_doors};
 pub use cors::Cors;
 pub(crate) use cors::is_preflight;
+pub use fit::RequestMatch;
 pub(crate) use headers::remove_from_response;
 pub use headers::{HeaderChange, is_protected_header};
+pub use overlap::GuardOverlap;
+pub(crate) use paths::{has_parent_segment, has_several_readings, is_ambiguous, is_encoded, is_plain};
 pub use rate_limit::{RateLimit, RateLimitSubject};
-pub(crate) use readings::{behind_rewrite, has_parent_segment, has_several_readings, is_ambiguous};
+pub(crate) use readings::behind_rewrite;
+pub use rule_flaws::RuleFlaw;
+pub use rules::{AccessRule, RULES_MAX};
 pub use variables::{HeaderTemplate, HeaderTemplateError};
-pub(crate) use visit::{Passage, Visit, admit, finish};
+pub(crate) use visit::{Passage, Visit, admit, finish, own_response};
 
 /// The front door of a route, or of all routes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -108,6 +121,20 @@ impl FrontDoor {
             || self.request.iter().any(HeaderChange::is_guard)
     }
 
+    /// Whether a rate limit counts by key.
+    fn counts_by_key(&self) -> bool {
+        self.rate_limits.iter().any(|limit| limit.subject() == RateLimitSubject::Key)
+    }
+
+    /// Whether some address passes `allow` and `deny`. A door without `allow` is taken to mean its `deny`.
+    #[must_use]
+    pub fn admits_anybody(&self) -> bool {
+        let denied = IpNet::aggregate(&self.deny);
+        let passes =
+            |network: &IpNet| !is_in(network, &denied) && self.allow.iter().all(|list| is_in(network, list));
+        self.allow.is_empty() || self.allow.iter().flatten().any(passes)
+    }
+
     /// Whether the door removes a client's fields with this name.
     pub(crate) fn removes(&self, name: &str) -> bool {
         self.request.iter().any(|change| matches!(change, HeaderChange::Remove(own) if own == name))
@@ -152,4 +179,9 @@ impl FrontDoor {
         let read = [HOST, ORIGIN, ACCESS_CONTROL_REQUEST_METHOD, ACCESS_CONTROL_REQUEST_HEADERS];
         self.request.iter().map(|change| change.name().clone()).chain(read)
     }
+}
+
+/// Whether one network of a list has all addresses of `network`.
+fn is_in(network: &IpNet, list: &[IpNet]) -> bool {
+    list.iter().any(|other| other.contains(network))
 }

@@ -10,12 +10,13 @@ use ringway_http::edge::ConnectionInfo;
 use ringway_http::http1::unparsed_head::FieldLines;
 use ringway_route::Reason;
 
-use super::FrontDoor;
-use super::cors::CorsRequest;
+use super::access::{AccessControl, Applicant, Refusal};
+use super::cors::{CorsRequest, is_preflight};
 use super::headers::{self, HeaderChange};
 use super::rate_limit::{self, Quota};
 use super::readings::{self, Reading};
 use super::variables::Variables;
+use super::{FixedAnswer, FrontDoor, rules};
 use crate::exchange::RequestFacts;
 use crate::key::{self, RoutingHead, Sender};
 use crate::percent::leniently_decoded;
@@ -57,6 +58,14 @@ struct Guards<'a> {
     reading: Option<&'a Reading>,
 }
 
+/// What the guards make of a request that they do not refuse. Rate limits have not counted it yet.
+enum Decision<'a> {
+    Redirect { port: u16 },
+    Preflight,
+    Answer(&'a FixedAnswer, Option<&'a Reading>),
+    Forward,
+}
+
 /// Decides whether a request goes on. `facts` has its route, if it has one. `key` is `None` if it is in the unread body,
 /// and empty if the request has none.
 ///
@@ -70,38 +79,99 @@ pub(crate) fn admit(
     sender: &Sender<'_>,
     facts: &mut RequestFacts,
 ) -> Result<Passage, Reason> {
-    let awaits_body = key.is_none();
-    let key = key.unwrap_or_default();
-    let readings = match facts.route.filter(|route| !core.has_answer(*route)) {
-        Some(route) => readings::others(core, head, (route, key), sender),
-        None => Ok(Vec::new()),
-    };
-    let own = core.front_door(facts.route).map(|door| Guards { door, key, reading: None });
-    let others = readings.iter().flatten().filter_map(|reading| {
-        Some(Guards {
-            door: reading.door.as_deref().or(core.front_door(Some(reading.route)))?,
-            key: &reading.key,
-            reading: Some(reading),
-        })
-    });
-    let guards: Vec<Guards<'_>> = own.into_iter().chain(others).collect();
-    let has_route = readings.as_ref().map(drop).map_err(|reason| *reason);
-    if has_route == Err(Reason::NoRoute) {
-        facts.detail = Some("some servers read this path as one that no route opens at the same pool".into());
-    }
+    let access = &*core.access;
+    let applicant = &Applicant { head, sender, client: Some(client), route: facts.route, key };
+    let readings = other_readings(access, applicant);
+    let guards = guards_of(access, applicant, readings.as_deref().unwrap_or_default());
     if guards.is_empty() {
-        return has_route.map(|()| Passage::Open);
+        return readings.as_ref().map(|_| Passage::Open).map_err(|refusal| note(refusal, facts));
     }
     let mut visit = Box::new(Visit::new(core, head, (connection, client)));
-    let counts_by_body =
-        |it: &Guards<'_>| !it.door.rate_limits.is_empty() && it.reading.is_some_and(|it| it.awaits_body);
-    visit.awaits_body = awaits_body || guards.iter().any(counts_by_body);
+    let counts_by_body = |it: &Guards<'_>| {
+        !it.door.rate_limits.is_empty() && it.reading.is_some_and(|it| it.reached.awaits_body)
+    };
+    visit.awaits_body = key.is_none() || guards.iter().any(counts_by_body);
     visit.variables.certificate = sender.extensions.get().cloned();
     visit.variables.request_id =
         facts.request_id.as_ref().map(|id| id.as_bytes().to_vec()).unwrap_or_default();
-    let result = has_route.and_then(|()| visit.check(core, head, client, &guards, facts));
+    let decision = match &readings {
+        Ok(_) => visit.decide(access, applicant, &guards).map_err(|refusal| note(&refusal, facts)),
+        Err(refusal) => Err(note(refusal, facts)),
+    };
+    let result =
+        decision.and_then(|decision| visit.carry_out(&decision, core, (head, client), &guards, facts));
     facts.visit = Some(visit);
     result
+}
+
+/// The status and its cause, if the front door responds to such a request itself. No rate limit counts the request.
+pub(crate) fn own_response(access: &AccessControl, applicant: &Applicant<'_>) -> Option<(u16, String)> {
+    let of_refusal = |refusal: Refusal| (refusal.reason.status(), refusal.cause.into_owned());
+    let readings = match other_readings(access, applicant) {
+        Ok(readings) => readings,
+        Err(refusal) => return Some(of_refusal(refusal)),
+    };
+    let guards = guards_of(access, applicant, &readings);
+    match Visit::of_head(applicant.head).decide(access, applicant, &guards) {
+        Ok(Decision::Forward | Decision::Redirect { .. }) => None,
+        Ok(Decision::Preflight) => Some((204, "`cors` responds to a preflight".to_owned())),
+        Ok(Decision::Answer(answer, reading)) => {
+            let (route, path) = place_of(access, applicant, reading);
+            Some((answer.status.as_u16(), format!("{route} has an `answer` for the path {path}")))
+        }
+        Err(refusal) => Some(of_refusal(refusal)),
+    }
+}
+
+/// The readings of a request that a backend may get.
+fn other_readings(access: &AccessControl, applicant: &Applicant<'_>) -> Result<Vec<Reading>, Refusal> {
+    let Some(route) = applicant.route else { return Ok(Vec::new()) };
+    let has_cors = access.door(Some(route)).is_some_and(|door| door.cors.is_some());
+    if access.has_answer(route) || (has_cors && is_preflight(applicant.head)) {
+        return Ok(Vec::new());
+    }
+    readings::others(access, applicant, route).map_err(|reason| match reason {
+        Reason::NoRoute => {
+            Refusal::public(reason, "`..` leads to a path that no route opens at the same pool")
+        }
+        other => other.into(),
+    })
+}
+
+/// The door of the request's own route, and those of its readings.
+fn guards_of<'a>(
+    access: &'a AccessControl,
+    applicant: &Applicant<'a>,
+    readings: &'a [Reading],
+) -> Vec<Guards<'a>> {
+    let key = applicant.key.unwrap_or_default();
+    let own = access.door(applicant.route).map(|door| Guards { door, key, reading: None });
+    let others = readings.iter().filter_map(|reading| {
+        let door = reading.door.as_deref().or(access.door(Some(reading.reached.route)))?;
+        Some(Guards { door, key: &reading.reached.key, reading: Some(reading) })
+    });
+    own.into_iter().chain(others).collect()
+}
+
+/// The route and the path of a reading, or of the request itself, in words.
+fn place_of<'a>(
+    access: &AccessControl,
+    applicant: &Applicant<'a>,
+    reading: Option<&'a Reading>,
+) -> (String, &'a str) {
+    let route = match reading.map(|reading| reading.reached.route).or(applicant.route) {
+        Some(route) => format!("the route `{}`", access.options.routes[route].name),
+        None => "`front_door`".to_owned(),
+    };
+    (route, reading.map_or(applicant.head.uri, |reading| &reading.uri).path())
+}
+
+fn note(refusal: &Refusal, facts: &mut RequestFacts) -> Reason {
+    tracing::debug!(reason = refusal.reason.label(), cause = &*refusal.cause, "a guard refused a request");
+    if refusal.is_public {
+        facts.detail = Some(refusal.cause.as_ref().into());
+    }
+    refusal.reason
 }
 
 impl Visit {
@@ -114,16 +184,21 @@ impl Visit {
         // A Unix socket has no port, and the program in front has ended TLS.
         let is_at_plain_port =
             core.options.https_port.is_some() && !connection.tls && connection.local.port() != 0;
+        let mut visit = Self::of_head(head);
+        visit.variables.client = client.is_known.then_some(client.address);
+        visit.variables.is_tls = client.reported_tls.unwrap_or(connection.tls);
+        visit.is_plain = client.reported_tls.map_or(is_at_plain_port, |is_tls| !is_tls);
+        visit.is_redirected = is_at_plain_port && visit.is_plain;
+        visit
+    }
+
+    fn of_head(head: RoutingHead<'_>) -> Self {
         let variables = Variables {
-            client: Some(client.address).filter(|_| client.is_known),
             host: key::host(head).unwrap_or_default().to_owned(),
-            is_tls: client.reported_tls.unwrap_or(connection.tls),
             target: head.uri.path_and_query().filter(|target| target.path().starts_with('/')).cloned(),
             ..Variables::default()
         };
-        let is_plain = client.reported_tls.map_or(is_at_plain_port, |is_tls| !is_tls);
-        let is_redirected = is_at_plain_port && is_plain;
-        Self { variables, cors: CorsRequest::of(head), is_plain, is_redirected, ..Self::default() }
+        Self { variables, cors: CorsRequest::of(head), ..Self::default() }
     }
 
     /// The host that the client has named, without its port.
@@ -131,43 +206,84 @@ impl Visit {
         &self.variables.host
     }
 
-    /// The guards in the order of docs/guide/headers-and-limits.md. A request that one refuses uses up no rate limit.
-    fn check(
+    /// The guards in the order of docs/guide/headers-and-limits.md, up to the rate limits.
+    fn decide<'g>(
         &mut self,
+        access: &AccessControl,
+        applicant: &Applicant<'_>,
+        guards: &[Guards<'g>],
+    ) -> Result<Decision<'g>, Refusal> {
+        let doors = || guards.iter().map(|guards| guards.door);
+        self.is_redirected &= !doors().all(|door| door.allows_plain);
+        if self.is_redirected
+            && let Some(port) = access.options.https_port
+        {
+            return Ok(Decision::Redirect { port });
+        }
+        rules::check(access, applicant)?;
+        for Guards { door, reading, .. } in guards {
+            let reason = if applicant.client.is_some_and(|client| !door.admits_client(client)) {
+                Reason::AddressDenied
+            } else if reading.is_some_and(|reading| reading.reached.lacks_certificate) {
+                Reason::CertificateRequired
+            } else {
+                continue;
+            };
+            let (route, path) = place_of(access, applicant, *reading);
+            return Err(Refusal::of_client(reason, &route, path));
+        }
+        if self.cors.is_preflight() && access.door(applicant.route).is_some_and(|door| door.cors.is_some()) {
+            return Ok(Decision::Preflight);
+        }
+        for Guards { door, reading, .. } in guards {
+            if let Some(answer) = &door.answer {
+                return Ok(Decision::Answer(answer, *reading));
+            }
+        }
+        self.body_bytes_max = doors().filter_map(|door| door.body_bytes_max).min();
+        let length = applicant.head.headers.get(header::CONTENT_LENGTH);
+        let length = length.and_then(|text| text.to_str().ok()?.trim().parse::<u64>().ok());
+        if let Some(max) = self.body_bytes_max
+            && length > Some(max)
+        {
+            return Err(Refusal::public(Reason::BodyTooLarge, format!("`body_max` allows {max} bytes")));
+        }
+        if let Some(route) = applicant.route {
+            self.guard_headers(access, route, guards)?;
+        }
+        Ok(Decision::Forward)
+    }
+
+    /// Counts the request and makes the proxy's own response. A request that a guard refuses uses up no rate limit.
+    fn carry_out(
+        &mut self,
+        decision: &Decision<'_>,
         core: &RouterCore,
-        head: RoutingHead<'_>,
-        client: &Client,
+        (head, client): (RoutingHead<'_>, &Client),
         guards: &[Guards<'_>],
         facts: &mut RequestFacts,
     ) -> Result<Passage, Reason> {
-        let doors = || guards.iter().map(|guards| guards.door);
-        self.is_redirected &= !doors().all(|door| door.allows_plain);
-        if let Some(port) = core.options.https_port.filter(|_| self.is_redirected) {
-            return Ok(Passage::Respond(Box::new(self.redirect(port)?)));
-        }
-        if !doors().all(|door| door.admits_client(client)) {
-            return Err(Reason::AddressDenied);
-        }
-        if self.cors.is_preflight() && core.front_door(facts.route).is_some_and(|door| door.cors.is_some()) {
-            return Ok(Passage::Respond(Box::new(response(StatusCode::NO_CONTENT, Body::empty()))));
-        }
-        let answer = guards.iter().find_map(|guards| Some((guards.door.answer.as_ref()?, guards.reading)));
-        self.body_bytes_max =
-            doors().filter_map(|door| door.body_bytes_max).min().filter(|_| answer.is_none());
-        let length = head.headers.get(header::CONTENT_LENGTH);
-        let length = length.and_then(|text| text.to_str().ok()?.trim().parse::<u64>().ok());
-        if let Some(max) = self.body_bytes_max.filter(|max| length > Some(*max)) {
-            facts.detail = Some(format!("`body_max` allows {max} bytes").into());
-            return Err(Reason::BodyTooLarge);
-        }
-        if let Some(route) = facts.route.filter(|_| answer.is_none()) {
-            self.guard_headers(core, route, guards)?;
-        }
-        self.count(core, head, client, guards, facts)?;
-        if self.awaits_body {
-            return Ok(Passage::AfterBody);
-        }
-        let Some((answer, reading)) = answer else { return Ok(Passage::Open) };
+        let own = match *decision {
+            Decision::Redirect { port } => self.redirect(port)?,
+            Decision::Preflight => response(StatusCode::NO_CONTENT, Body::empty()),
+            Decision::Answer(..) | Decision::Forward => {
+                self.count(core, head, client, guards, facts)?;
+                if self.awaits_body {
+                    return Ok(Passage::AfterBody);
+                }
+                let Decision::Answer(answer, reading) = *decision else { return Ok(Passage::Open) };
+                self.fixed_response(answer, reading, facts)?
+            }
+        };
+        Ok(Passage::Respond(Box::new(own)))
+    }
+
+    fn fixed_response(
+        &mut self,
+        answer: &FixedAnswer,
+        reading: Option<&Reading>,
+        facts: &mut RequestFacts,
+    ) -> Result<Response<Body>, Reason> {
         // A client of HTTP/2 would take a success for an open WebSocket.
         if answer.status.is_success()
             && facts.tunnel.as_ref().is_some_and(|tunnel| tunnel.handshake.is_some())
@@ -175,8 +291,8 @@ impl Visit {
             return Err(Reason::UpgradeUnsupported);
         }
         if let Some(reading) = reading {
-            (facts.route, self.variables.target) =
-                (Some(reading.route), reading.uri.path_and_query().cloned());
+            facts.route = Some(reading.reached.route);
+            self.variables.target = reading.uri.path_and_query().cloned();
         }
         let mut fixed = response(answer.status, Body::from(answer.body.clone()));
         let content_type =
@@ -185,21 +301,26 @@ impl Visit {
         if let Some(line) = facts.log_line.take() {
             line.discard();
         }
-        Ok(Passage::Respond(Box::new(fixed)))
+        Ok(fixed)
     }
 
     /// Finds the request headers that the routes of other readings guard.
     ///
     /// *Errors*: two readings give a header different values, so no request would be right for every server.
-    fn guard_headers(&mut self, core: &RouterCore, own: usize, guards: &[Guards<'_>]) -> Result<(), Reason> {
-        let own_changes = core.front_door(Some(own)).map_or(&[][..], |door| &door.request);
+    fn guard_headers(
+        &mut self,
+        access: &AccessControl,
+        own: usize,
+        guards: &[Guards<'_>],
+    ) -> Result<(), Refusal> {
+        let own_changes = access.door(Some(own)).map_or(&[][..], |door| &door.request);
         let decoded = |values: &[HeaderValue]| {
             values.iter().map(|it| leniently_decoded(it.as_bytes())).collect::<Vec<_>>()
         };
         for (door, reading) in guards.iter().filter_map(|guards| Some((guards.door, guards.reading?))) {
             let changes = door.request.iter().filter(|it| it.is_guard() && it.name() != header::HOST);
             // A value that is meant for other servers may be a secret.
-            let is_same_pool = core.have_same_pool(own, reading.route);
+            let is_same_pool = access.have_same_pool(own, reading.reached.route);
             for name in changes.map(HeaderChange::name) {
                 let values = self.values(&door.request, name, Some(reading)).filter(|_| is_same_pool);
                 let known = self
@@ -212,7 +333,9 @@ impl Visit {
                     (Some(known), Some(values))
                         if !reading.is_within && decoded(&known) != decoded(&values) =>
                     {
-                        return Err(Reason::MalformedRequest);
+                        let cause =
+                            format!("the routes of two readings of the path give `{name}` different values");
+                        return Err(Refusal { cause: cause.into(), ..Reason::MalformedRequest.into() });
                     }
                     // The client's values go, also if the own route only adds to the header.
                     _ => self.guarded_headers.push((name.clone(), Vec::new())),
@@ -249,7 +372,8 @@ impl Visit {
     ) -> Result<(), Reason> {
         let mut counters = Vec::new();
         for Guards { door, key, reading } in guards.iter().filter(|it| !it.door.rate_limits.is_empty()) {
-            let route = reading.map(|reading| reading.route).or(facts.route).filter(|_| key.is_empty());
+            let route =
+                reading.map(|reading| reading.reached.route).or(facts.route).filter(|_| key.is_empty());
             let session =
                 route.and_then(|route| core.limits[route].sticky_cookie.as_ref()?.session(head.headers));
             let session_key = session.map(|session| session.key());
@@ -292,8 +416,8 @@ impl Visit {
     ) -> bool {
         let changes = core.front_door(Some(route)).map_or(&[][..], |door| &door.request);
         let of_others = || self.guarded_headers.iter().map(|(name, _)| name);
-        let guarded: Vec<_> =
-            changes.iter().filter(|it| it.is_guard()).map(HeaderChange::name).chain(of_others()).collect();
+        let of_own = changes.iter().filter(|it| it.is_guard()).map(HeaderChange::name);
+        let guarded: Vec<_> = of_own.chain(of_others()).chain(&core.access.headers_of_rules).collect();
         headers::remove_lookalikes(headers, lines, &guarded);
         of_others().for_each(|name| _ = headers.remove(name));
         for (name, values) in &self.guarded_headers {

@@ -5,13 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Extensions, Uri};
+use ringway_http::client::Client;
 
 use super::{JsonBody, KeyLookup, RoutingHead, RoutingKey, Sender, Unroutable, routing_key_from};
-use crate::front_door::{FrontDoor, behind_rewrite};
+use crate::front_door::{AccessControl, Applicant, FrontDoor, behind_rewrite, own_response};
 use crate::key_body::may_be_json;
-use crate::matching::Conditions;
 use crate::options::{KeySource, RoutingOptions};
-use crate::rewrite::guards_behind;
 
 /// The result of [`RoutingOptions::route_sample`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,6 +25,17 @@ pub struct RoutedSample<'r> {
     pub guarded_by: Vec<Arc<FrontDoor>>,
 }
 
+/// A response that the front door makes, so that no backend gets the request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OwnResponse {
+    /// The position of the request's route, if it has one.
+    pub route: Option<usize>,
+    /// The status.
+    pub status: u16,
+    /// The rule or guard that decides, as a sentence.
+    pub cause: String,
+}
+
 impl RoutingOptions {
     /// Routes a request from `client` to the listener with this port. No guard is applied.
     ///
@@ -37,23 +47,47 @@ impl RoutingOptions {
         client: Option<IpAddr>,
         port: u16,
     ) -> Result<RoutedSample<'r>, Unroutable> {
-        let mut extensions = Extensions::new();
-        extensions.insert(JsonBody::new(if may_be_json(head.headers) { body } else { Bytes::new() }));
-        let sender = &Sender { address: &|| client, port, extensions: &extensions };
-        let conditions = &Conditions::of_all(self);
-        let found = routing_key_from((&self.routes, conditions), head, sender)?;
+        let access = AccessControl::new(Arc::new(self.clone()));
+        let sender = &Sender { address: &|| client, port, extensions: &extensions_of(head, body) };
+        let found = routing_key_from((&self.routes, &access.conditions), head, sender)?;
         let route = &self.routes[found.route];
         let has_key =
             |place: &&KeySource| KeyLookup { route, head, sender }.find(place).is_ok_and(|it| !it.is_empty());
-        let rewrite = self.policies.get(&route.name).and_then(|policy| policy.rewrite.as_ref());
-        let (own, guards) = (((&self.routes[..], &conditions[..]), found.route), guards_behind(self));
-        let readings = rewrite.map(|it| behind_rewrite(own, (it, &guards[found.route]), head, sender));
-        let readings = readings.transpose().map_err(|reason| (reason, Some(found.route)))?;
+        let in_route = |reason| (reason, Some(found.route));
+        let readings = behind_rewrite(&access, found.route, head, sender).map_err(in_route)?;
         Ok(RoutedSample {
             place: route.key.places().iter().find(has_key).cloned(),
-            rewritten: rewrite.and_then(|rewrite| rewrite.target(head.uri).ok()),
-            guarded_by: readings.into_iter().flatten().filter_map(|reading| reading.door).collect(),
+            rewritten: access.rewritten(found.route, head.uri).map_err(in_route)?,
+            guarded_by: readings.into_iter().filter_map(|reading| reading.door).collect(),
             found,
         })
     }
+
+    /// Applies the rules and guards to a request without a certificate, as a worker does. Rate limits do not count it.
+    /// Addresses are not judged if there is no `client`.
+    #[must_use]
+    pub fn judge_sample(
+        &self,
+        (head, body): (RoutingHead<'_>, Bytes),
+        client: Option<&Client>,
+        port: u16,
+    ) -> Option<OwnResponse> {
+        let access = AccessControl::new(Arc::new(self.clone()));
+        let address = &|| client.map(|client| client.address);
+        let sender = &Sender { address, port, extensions: &extensions_of(head, body) };
+        let found = routing_key_from((&self.routes, &access.conditions), head, sender);
+        let (route, key) = match &found {
+            Ok(found) => (Some(found.route), found.hashed()),
+            Err((_, route)) => (*route, &[][..]),
+        };
+        let (status, cause) =
+            own_response(&access, &Applicant { head, sender, client, route, key: Some(key) })?;
+        Some(OwnResponse { route, status, cause })
+    }
+}
+
+fn extensions_of(head: RoutingHead<'_>, body: Bytes) -> Extensions {
+    let mut extensions = Extensions::new();
+    extensions.insert(JsonBody::new(if may_be_json(head.headers) { body } else { Bytes::new() }));
+    extensions
 }

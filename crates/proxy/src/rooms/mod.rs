@@ -113,7 +113,7 @@ pub(crate) fn join(core: &RouterCore, exchange: &Exchange<'_>) -> Option<Rc<Long
             .and_then(|it| it.as_str().parse().ok())
             .unwrap_or_default(),
         host: exchange.host(),
-        conditions: core.conditions.get(facts.route?).map(|it| Box::new(it.of_policy.clone())),
+        conditions: core.access.conditions.get(facts.route?).map(|it| Box::new(it.of_policy.clone())),
         is_keyless: request.progress.is_keyless,
         key: key.filter(|key| limits.by_key.is_some() || pool.locate(key).1 == hash).unwrap_or_default(),
         key_rule: Cell::new(limits.key_rule),
@@ -185,7 +185,7 @@ impl LongConnection {
             return RoomVerdict::Move;
         }
         // A connection outlives its route and its pool.
-        let route = self.route(core).filter(|route| !core.has_answer(*route));
+        let route = self.route(core).filter(|route| !core.access.has_answer(*route));
         let limits = route.map(|route| &core.limits[route]);
         if route.is_some_and(|at| self.has_other_key(core, at) || self.has_other_pool(core, &core.limits[at]))
         {
@@ -212,7 +212,7 @@ impl LongConnection {
         };
         core.options.routes.iter().enumerate().position(|(at, route)| {
             matching::is_match(route, &self.method, &self.target, self.host.as_deref())
-                && core.conditions.get(at).is_none_or(are_met)
+                && core.access.conditions.get(at).is_none_or(are_met)
         })
     }
 

@@ -13,7 +13,7 @@ pub(super) struct Template {
     segments: Vec<Segment>,
     end: TemplateEnd,
     pub(super) ignores_case: bool,
-    ignores_final_slash: bool,
+    pub(super) ignores_final_slash: bool,
     pub(super) ignores_suffix: bool,
 }
 
@@ -84,6 +84,20 @@ impl Segment {
         match self {
             Self::Named(name) => Some(name),
             Self::Literal(_) | Self::Decoded(_) => None,
+        }
+    }
+
+    fn to_regex(&self) -> String {
+        let spellings = |byte: &u8| match byte {
+            b'/' | b'%' => format!("%(?i:{byte:02X})"),
+            _ => format!(r"(?:\x{byte:02X}|%(?i:{byte:02X}))"),
+        };
+        match self {
+            Self::Named(_) => "[^/]*".to_owned(),
+            Self::Literal(text) => {
+                text.bytes().map(|byte| format!(r"\x{byte:02X}")).collect::<Vec<_>>().concat()
+            }
+            Self::Decoded(bytes) => bytes.iter().map(spellings).collect(),
         }
     }
 
@@ -215,7 +229,44 @@ impl Template {
     /// Whether the whole segments of this beginning allow a match.
     pub(super) fn may_begin_with(&self, beginning: &str) -> bool {
         let whole = beginning.rsplit_once('/').unwrap_or_default().0.split('/').skip(1);
-        self.segments.iter().zip(whole).all(|(segment, text)| self.is_spelling_of(segment, text))
+        let fits =
+            |(segment, text)| self.is_spelling_of(segment, text) || self.has_suffix_after(segment, text);
+        self.segments.iter().zip(whole).all(fits)
+    }
+
+    /// `true` if the fixed segments show that no path matches both templates.
+    pub(super) fn is_apart_from(&self, other: &Self) -> bool {
+        let may_have_suffix = self.ignores_suffix || other.ignores_suffix;
+        self.segments.iter().zip(&other.segments).any(|pair| match pair {
+            (Segment::Literal(own), Segment::Literal(other)) => {
+                let has_same_start = own.bytes().zip(other.bytes()).all(|(a, b)| a.eq_ignore_ascii_case(&b));
+                !has_same_start || (own.len() != other.len() && !may_have_suffix)
+            }
+            _ => false,
+        })
+    }
+
+    /// A regular expression for the same paths, if it ignores case as the template does.
+    pub(super) fn to_regex(&self) -> String {
+        let mut rest = match (&self.end, self.ignores_final_slash) {
+            (TemplateEnd::Nothing, false) => "",
+            (TemplateEnd::Nothing, true) => "/?",
+            (TemplateEnd::Named(_), false) => "/.*",
+            (TemplateEnd::Named(_), true) | (TemplateEnd::Anything, _) => "(?:/.*)?",
+        }
+        .to_owned();
+        let example = self.example(&|_| None);
+        for (at, segment) in self.segments.iter().enumerate().rev() {
+            if self.ignores_suffix {
+                // A suffix ends the path, so the template must allow an end there.
+                let until_here = example.split('/').take(at + 2).collect::<Vec<_>>().join("/");
+                for end in ["", "/"].into_iter().filter(|end| self.matches(&format!("{until_here}{end}"))) {
+                    rest = format!(r"(?:{rest}|\.[^/]*{end})");
+                }
+            }
+            rest = format!("/{}{rest}", segment.to_regex());
+        }
+        format!("^{rest}$")
     }
 
     fn match_segments<'p>(&self, path: &'p str, mut on_named: impl FnMut(&str, &'p str)) -> bool {

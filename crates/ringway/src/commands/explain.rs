@@ -67,7 +67,10 @@ async fn pasted_request(args: &ExplainArgs, text: &str) -> Result<ExitCode, Fail
             .map(|pool| format!("backup     {pool}, if no backend of the route can be reached\n")),
     );
     match (result.own_status, &result.key_from, &result.explanation) {
-        (Some(status), ..) => _ = writeln!(out, "response   {status}, by the proxy itself"),
+        (Some(status), ..) => {
+            _ = writeln!(out, "response   {status}, by the proxy itself");
+            out.extend(result.own_cause.iter().map(|cause| format!("because    {cause}\n")));
+        }
         (None, Some(key_source), Some(explanation)) => {
             let _ = write!(out, "key from   {key_source}\n{}", render(explanation));
         }

@@ -1,0 +1,195 @@
+//! What follows from the options for the choice of a route and for all guards. It has no socket and no clock, so
+//! workers, `ringway explain` and tests get the same decisions from it.
+
+use std::borrow::Cow;
+use std::ops::Range;
+use std::sync::Arc;
+
+use http::{HeaderName, Uri};
+use ringway_http::client::Client;
+use ringway_route::Reason;
+
+use super::{AccessRule, FrontDoor, HeaderChange, fit};
+use crate::key::{RoutingHead, Sender};
+use crate::matching::{Conditions, Routes};
+use crate::options::RoutingOptions;
+use crate::policy::RoutePolicy;
+use crate::rewrite::RewriteGuards;
+
+/// The guards of one set of options. All workers share it.
+#[derive(Debug)]
+pub(crate) struct AccessControl {
+    pub(crate) options: Arc<RoutingOptions>,
+    /// [`Conditions::of_all`].
+    pub(crate) conditions: Vec<Conditions>,
+    /// The policy of each route, in the routes' order.
+    pub(super) policies: Vec<RoutePolicy>,
+    /// [`front_doors`].
+    doors: Vec<Option<FrontDoor>>,
+    pub(super) rewrite_guards: RewriteGuards,
+    /// [`RoutingOptions::removed_headers`].
+    pub(super) removed_headers: Vec<HeaderName>,
+    /// The headers that rules depend on. Backends must not get them under another spelling.
+    pub(super) headers_of_rules: Vec<HeaderName>,
+    /// A guard depends on the route or the key of a request.
+    pub(super) has_route_guards: bool,
+}
+
+/// A request before the guards.
+#[derive(Clone, Copy)]
+pub(crate) struct Applicant<'a> {
+    pub(crate) head: RoutingHead<'a>,
+    pub(crate) sender: &'a Sender<'a>,
+    /// `None` for a sample that names no client. Addresses are not judged then.
+    pub(crate) client: Option<&'a Client>,
+    pub(crate) route: Option<usize>,
+    /// The hashed part of the key. `None` if it is in the unread body, and empty if the request has none.
+    pub(crate) key: Option<&'a [u8]>,
+}
+
+/// Why a request gets an error.
+#[derive(Debug)]
+pub(crate) struct Refusal {
+    pub(crate) reason: Reason,
+    /// For the operator. It may name routes and rules.
+    pub(crate) cause: Cow<'static, str>,
+    /// The client may read `cause`, too.
+    pub(crate) is_public: bool,
+}
+
+impl From<Reason> for Refusal {
+    fn from(reason: Reason) -> Self {
+        Self { reason, cause: reason.title().into(), is_public: false }
+    }
+}
+
+impl Refusal {
+    pub(super) fn public(reason: Reason, cause: impl Into<Cow<'static, str>>) -> Self {
+        Self { reason, cause: cause.into(), is_public: true }
+    }
+
+    /// `guard` refuses the client's address or demands a certificate, for this reading of the path.
+    pub(super) fn of_client(reason: Reason, guard: &str, path: &str) -> Self {
+        let verb =
+            if reason == Reason::AddressDenied { "refuses the client" } else { "demands a certificate" };
+        Self { reason, cause: format!("{guard} {verb} for the path {path}").into(), is_public: false }
+    }
+}
+
+impl AccessControl {
+    pub(crate) fn new(options: Arc<RoutingOptions>) -> Self {
+        let policies = options.policies_in_order();
+        let mut headers_of_rules: Vec<_> =
+            options.access_rules.iter().flat_map(AccessRule::header_names).cloned().collect();
+        headers_of_rules.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
+        headers_of_rules.dedup();
+        Self {
+            conditions: Conditions::of_all(&options),
+            doors: front_doors(&options),
+            rewrite_guards: RewriteGuards::new(&options.routes, &policies),
+            removed_headers: options.removed_headers(),
+            headers_of_rules,
+            has_route_guards: has_route_guards(&options),
+            policies,
+            options,
+        }
+    }
+
+    /// Some routes with their conditions.
+    pub(crate) fn routes_in(&self, range: Range<usize>) -> Routes<'_> {
+        (&self.options.routes[range.clone()], self.conditions.get(range).unwrap_or_default())
+    }
+
+    #[inline]
+    pub(crate) fn has_doors(&self) -> bool {
+        !self.doors.is_empty()
+    }
+
+    /// The front door of a route, or of requests without a route.
+    #[inline]
+    pub(crate) fn door(&self, route: Option<usize>) -> Option<&FrontDoor> {
+        if !self.has_doors() {
+            return None;
+        }
+        self.doors.get(route.unwrap_or(self.policies.len()))?.as_ref()
+    }
+
+    /// Whether the proxy answers all requests of a route itself.
+    pub(crate) fn has_answer(&self, route: usize) -> bool {
+        self.policies[route].has_answer()
+    }
+
+    /// Whether a route leads to ordinary servers, and not to storage nodes.
+    pub(super) fn has_plain_servers(&self, route: usize) -> bool {
+        self.policies[route].has_pool() || self.options.headers.plain_backends
+    }
+
+    /// Whether two routes lead to the same servers.
+    pub(super) fn have_same_pool(&self, one: usize, other: usize) -> bool {
+        let [one, other] = [one, other].map(|route| &self.policies[route]);
+        one.pool == other.pool && one.pool_by_key == other.pool_by_key
+    }
+
+    /// [`fit::is_certain`] for a request that has taken this route.
+    pub(super) fn is_certain(&self, route: usize, head: RoutingHead<'_>) -> bool {
+        fit::is_certain(&self.policies[route].conditions, head, &self.removed_headers)
+    }
+
+    /// The client's path, and the one for which its route's rewrite has the same result without merging slashes.
+    pub(super) fn client_paths<'p>(&self, route: usize, sent: &'p str) -> Vec<Cow<'p, str>> {
+        let merged = self.policies[route].rewrite.as_ref().and_then(|it| it.without_merged_slashes(sent));
+        std::iter::once(sent.into()).chain(merged.map(Cow::Owned)).collect()
+    }
+
+    /// The target that the backend gets, if the route has a rewrite.
+    ///
+    /// *Errors*: the path cannot be rewritten, or guards could not tell which path it becomes.
+    pub(crate) fn rewritten(&self, route: usize, sent: &Uri) -> Result<Option<Uri>, Reason> {
+        let Some(rewrite) = &self.policies[route].rewrite else { return Ok(None) };
+        let has_guards = self.has_route_guards || !self.options.access_rules.is_empty();
+        if has_guards && rewrite.misleads_guards(sent.path()) {
+            return Err(Reason::RewriteRefused);
+        }
+        rewrite.target(sent).map(Some)
+    }
+}
+
+impl RoutingOptions {
+    /// The headers that the front door of all routes removes from requests. No condition sees them.
+    #[must_use]
+    pub fn removed_headers(&self) -> Vec<HeaderName> {
+        let changes = self.front_door.iter().flat_map(|door| &door.request);
+        changes.filter(|it| matches!(it, HeaderChange::Remove(_))).map(|it| it.name().clone()).collect()
+    }
+
+    /// The policy of each route, in the routes' order.
+    pub(crate) fn policies_in_order(&self) -> Vec<RoutePolicy> {
+        self.routes.iter().map(|route| self.policies.get(&route.name).cloned().unwrap_or_default()).collect()
+    }
+}
+
+fn has_route_guards(options: &RoutingOptions) -> bool {
+    let differs = |door: &FrontDoor| door.has_guard() || door.allows_plain || !door.exemptions.is_empty();
+    options.policies.values().flat_map(|policy| &policy.front_door).any(differs)
+        || options.routes.iter().any(|route| route.key.demands_certificate())
+        || options.front_door.iter().any(FrontDoor::counts_by_key)
+}
+
+/// The front door of each route, and then that of requests without a route. Empty if there is none.
+pub(crate) fn front_doors(options: &RoutingOptions) -> Vec<Option<FrontDoor>> {
+    // These are applied at the door, too.
+    let needs_door = options.https_port.is_some()
+        || !options.access_rules.is_empty()
+        || options.routes.iter().any(|route| route.key.demands_certificate());
+    let of_all = options.front_door.clone().or_else(|| needs_door.then(FrontDoor::default));
+    let no_door = FrontDoor::default();
+    let mut doors = Vec::new();
+    for route in &options.routes {
+        doors.push(match options.policies.get(&route.name).and_then(|policy| policy.front_door.as_ref()) {
+            Some(own) => Some(own.behind(of_all.as_ref().unwrap_or(&no_door))),
+            None => of_all.clone(),
+        });
+    }
+    doors.push(of_all);
+    if doors.iter().any(Option::is_some) { doors } else { Vec::new() }
+}

@@ -1,0 +1,114 @@
+//! Access rules. They stand apart from the routes, so neither their order nor that of the routes matters.
+
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+
+use http::HeaderName;
+use ipnet::IpNet;
+use ringway_http::client::Client;
+use ringway_http::tls::ClientCertificate;
+use ringway_route::Reason;
+
+use super::access::{AccessControl, Applicant, Refusal};
+use super::fit::{Fit, RequestMatch};
+use super::paths;
+
+/// Maximum number of access rules of one proxy. A request may try all of them.
+pub const RULES_MAX: usize = 1_024;
+
+/// What the clients of some requests must have.
+///
+/// The rule applies if it fits any reading of a request, or of its rewritten path, that no exception fits.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AccessRule {
+    /// The requests that the rule is for. Default: all.
+    pub requests: RequestMatch,
+    /// The requests among these that it leaves alone.
+    pub exceptions: Vec<RequestMatch>,
+    /// If this is set, the client must be in one of these networks.
+    pub allow: Option<Vec<IpNet>>,
+    /// A client in one of these networks is refused.
+    pub deny: Vec<IpNet>,
+    /// The client must have a certificate that [`EdgeOptions::client_tls`](crate::edge::EdgeOptions::client_tls) has
+    /// verified.
+    pub requires_certificate: bool,
+}
+
+impl AccessRule {
+    /// The names in its conditions for headers.
+    pub(crate) fn header_names(&self) -> impl Iterator<Item = &HeaderName> {
+        self.all_matches().flat_map(|it| &it.conditions.headers).map(|(name, _)| name)
+    }
+
+    /// Its own requests, and then its exceptions.
+    pub fn all_matches(&self) -> impl Iterator<Item = &RequestMatch> {
+        std::iter::once(&self.requests).chain(&self.exceptions)
+    }
+
+    /// What the rule holds against a client, if it applies.
+    fn objection(&self, applicant: &Applicant<'_>) -> Option<Reason> {
+        if applicant.client.is_some_and(|client| !self.admits(client)) {
+            return Some(Reason::AddressDenied);
+        }
+        let has_certificate = || applicant.sender.extensions.get::<ClientCertificate>().is_some();
+        (self.requires_certificate && !has_certificate()).then_some(Reason::CertificateRequired)
+    }
+
+    /// An unknown client passes no `allow`.
+    fn admits(&self, client: &Client) -> bool {
+        let has_client =
+            |networks: &[IpNet]| networks.iter().any(|network| network.contains(&client.address));
+        !has_client(&self.deny)
+            && self.allow.as_ref().is_none_or(|allow| client.is_known && has_client(allow))
+    }
+
+    /// One of `paths` to which the rule applies.
+    fn guarded_path<'p>(
+        &self,
+        paths: &'p BTreeSet<String>,
+        fit: impl Fn(&RequestMatch) -> Result<Fit, Reason>,
+    ) -> Result<Option<&'p str>, Reason> {
+        'paths: for path in paths {
+            if !self.requests.fits_path(path)? || fit(&self.requests)? == Fit::Never {
+                continue;
+            }
+            for exception in &self.exceptions {
+                if exception.fits_path(path)? && fit(exception)? == Fit::Always {
+                    continue 'paths;
+                }
+            }
+            return Ok(Some(path));
+        }
+        Ok(None)
+    }
+}
+
+/// Applies all rules. An address is judged before a certificate, so that the order of the rules changes no response.
+pub(super) fn check(access: &AccessControl, applicant: &Applicant<'_>) -> Result<(), Refusal> {
+    let all_paths = LazyCell::new(|| paths_of(access, applicant));
+    let fit = |it: &RequestMatch| it.fit(applicant.head, applicant.sender.port, &access.removed_headers);
+    let mut for_certificate = None;
+    for (position, rule) in access.options.access_rules.iter().enumerate() {
+        let Some(reason) = rule.objection(applicant) else { continue };
+        let paths = all_paths.as_ref().map_err(|reason| *reason)?;
+        let Some(path) = rule.guarded_path(paths, fit)? else { continue };
+        let refusal = Refusal::of_client(reason, &format!("front_door.rules[{position}]"), path);
+        if reason == Reason::AddressDenied {
+            return Err(refusal);
+        }
+        for_certificate.get_or_insert(refusal);
+    }
+    for_certificate.map_or(Ok(()), Err)
+}
+
+/// Each spelling of the client's path, and of the rewritten one.
+fn paths_of(access: &AccessControl, applicant: &Applicant<'_>) -> Result<BTreeSet<String>, Reason> {
+    let uri = applicant.head.uri;
+    let Some(route) = applicant.route else { return Ok(paths::spellings(uri.path())) };
+    let mut all: BTreeSet<_> =
+        access.client_paths(route, uri.path()).iter().flat_map(|it| paths::spellings(it)).collect();
+    if let Some(target) = access.rewritten(route, uri)? {
+        all.extend(paths::spellings(target.path()));
+    }
+    Ok(all)
+}
