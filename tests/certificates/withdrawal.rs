@@ -5,6 +5,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 
 use super::{LISTEN, Site, TLS, assert_has};
 use crate::support::plain::{Proxy, Server, ok};
+use crate::support::restart::Successor;
 use crate::support::{Client, Process, eventually, free_port};
 
 const WRITE_CRL: &str = "openssl ca -config ca.cnf -gencrl -out ca.crl";
@@ -169,4 +170,44 @@ fn expiry_or_a_removed_authority_closes_a_connection_and_status_names_an_outdate
     let members = Client::new().get(&format!("{}/v1/members", proxy.admin)).text();
     assert!(members.contains("old.crl") && members.contains("is outdated since"), "{members}");
     assert_has(&site.output("$RINGWAY check proxy.yaml"), "is outdated since");
+}
+
+#[test]
+fn old_process_judges_its_clients_by_the_files_of_its_successor() {
+    let site = Site::new();
+    // No response ends, so the old process keeps each connection.
+    let endless = |_: &str| "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nx".to_owned();
+    let backend = Server::answering("a", ([127, 0, 0, 1], 0).into(), std::sync::Arc::new(endless));
+    site.issue("ca", "lost", "DNS:lost.example");
+    let proxy = proxy(&site, &backend, "ca: ca.pem", "");
+    let [mut lost, _good] =
+        ["lost", "server"].map(|name| KeptConnection::open(&site, port_of(&proxy.url), name, "http"));
+    site.run(&format!(
+        "openssl ca -config ca.cnf -revoke lost.pem; {WRITE_CRL}; sed -i 's/ca: ca.pem/ca: ca.pem, crl: ca.crl/' proxy.yaml"
+    ));
+    let _successor = Successor::at(&proxy.admin);
+    assert_eq!(lost.ask("wait"), "closed");
+    let log = proxy.process.log_with("the connection of a client was closed: the certificate is revoked");
+    assert_eq!(log.matches("the connection of a client was closed").count(), 1, "{log}");
+}
+
+#[test]
+fn rule_demands_a_certificate_for_its_paths_and_explain_agrees() {
+    let site = Site::new();
+    let backend = backend();
+    let proxy = site.proxy(&format!(
+        "{LISTEN}{TLS}edge: {{ health_path: /readyz, client_tls: {{ ca: ca.pem, required: false }} }}\n\
+         front_door: {{ rules: [{{ except: {{ path: /open }}, certificate: required }}] }}\n\
+         pools: {{ web: ['{}'] }}\nroutes: [{{ pool: web }}]\n",
+        backend.address
+    ));
+    for (options, path, status) in
+        [("", "/open", 200), ("", "/a", 403), ("--cert server.both", "/a", 200), ("", "/readyz", 200)]
+    {
+        let request = format!("{options} {}{path}", proxy.url);
+        assert_has(&site.curl(&request), &format!(" {status}"));
+        let explained =
+            site.run(&format!("$RINGWAY explain --admin {} --request 'curl {request}'", proxy.admin));
+        assert_eq!(explained.contains("response   403"), status == 403, "{request}: {explained}");
+    }
 }

@@ -236,6 +236,10 @@ fn rule_of_the_guide_holds_for_every_route_and_explain_names_it() {
         "{text}"
     );
 
+    let explain = |request| run_ok(&["explain", "--admin", &site.proxy.admin, "--request", request]);
+    assert!(explain("/admin/users").contains("for some addresses, front_door.rules[0] refuses"));
+    assert!(!explain("/shop").contains("front_door.rules"));
+
     site.edit("except: { path: /admin/login }", "except: { headers: { X-Debug: false } }");
     let seen = site.get("/admin/users", &[("X_Debug", "forged")]);
     assert!(seen.status == 200 && !seen.text().contains("forged"), "{}", seen.text());
@@ -257,4 +261,23 @@ fn status_and_the_log_warn_of_a_passed_guard_until_a_reload_mends_it() {
     site.edit("rules: []", &format!("rules: [{rule}]"));
     eventually("no warning", || (!status().contains("guard_passed")).then_some(()));
     assert_eq!(site.get("/admin/users?room=1", &[]).status, 403);
+}
+
+#[test]
+fn head_gets_the_headers_of_the_route_for_get() {
+    let respond = |request: &str| {
+        let kind =
+            request.lines().find(|line| line.to_lowercase().starts_with("kind:")).unwrap_or("Kind: none");
+        format!("HTTP/1.1 200 OK\r\n{kind}\r\nContent-Length: 0\r\n\r\n")
+    };
+    let servers = [Server::answering("a", ([127, 0, 0, 1], 0).into(), Arc::new(respond))];
+    let site = Site::in_front_of(
+        &servers,
+        "routes:\n  - { match: { method: GET }, key: { host: true }, request: { set: { Kind: read } } }\n  \
+         - { key: { host: true }, request: { set: { Kind: write } } }",
+    );
+    let kind = |method| {
+        site.client.send(method, &site.proxy.url, &[("Kind", "forged")], b"").header("kind").to_owned()
+    };
+    assert_eq!(["GET", "HEAD", "PUT"].map(kind), ["read", "read", "write"]);
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str};
 use ringway_dispatch::SharedRamp;
-use ringway_proxy::key::{OwnResponse, RoutedSample, RoutingHead, Unroutable};
+use ringway_proxy::key::{RoutedSample, RoutingHead, SampleClient, SampleVerdict, Unroutable};
 use ringway_proxy::{AccessRule, KeySource, Reason, RouteOptions, RoutingOptions, StickySession};
 use ringway_route::{
     Access, Affinity, AffinityCause, BackendStates, Chooser, HealthView, NodeLoads, PickOutcome, PickReason,
@@ -245,13 +245,25 @@ pub(super) async fn request(
     }
     let head = RoutingHead { method: &method, uri: &uri, headers: &headers };
     let options = (state.sources.routing)();
-    let (routed, own_response) = decide(&options, &sample, head)?;
+    if state.sources.health_path.as_deref() == Some(uri.path()) {
+        return Ok(RequestExplanation {
+            route: "none".to_owned(),
+            own_status: Some(200),
+            own_cause: Some(
+                "`edge.health_path` is open to all clients; it gives 503 while the proxy is not ready"
+                    .to_owned(),
+            ),
+            ..RequestExplanation::default()
+        });
+    }
+    let (routed, SampleVerdict { route, own_response, for_some_addresses }) =
+        decide(&options, &sample, head)?;
     let RoutedSample { found, place, rewritten, .. } = match (routed, &own_response) {
         (Ok(routed), _) => routed,
         // The guards come first, so a client that they refuse learns nothing about routes and keys.
         (Err(_), Some(own)) if own.status == Reason::AddressDenied.status() => {
             return Ok(RequestExplanation {
-                route: own.route.map_or("none", |at| &options.routes[at].name).to_owned(),
+                route: route.map_or("none", |at| &options.routes[at].name).to_owned(),
                 own_status: Some(own.status),
                 own_cause: Some(own.cause.clone()),
                 ..RequestExplanation::default()
@@ -266,6 +278,7 @@ pub(super) async fn request(
         rewritten: rewritten.as_ref().map(ToString::to_string),
         own_status: own_response.as_ref().map(|own| own.status),
         own_cause: own_response.map(|own| own.cause),
+        for_some_addresses: for_some_addresses.map(|own| own.cause),
         backup: policy.and_then(|policy| policy.backup_pool.clone()),
         diverted_by: policy.and_then(|policy| match policy.busy {
             Some(_) => Some("busy".to_owned()),
@@ -317,7 +330,7 @@ pub(super) async fn request(
 }
 
 /// The route and the key of a sample, and the response of the front door.
-type SampleDecision<'r> = (Result<RoutedSample<'r>, Unroutable>, Option<OwnResponse>);
+type SampleDecision<'r> = (Result<RoutedSample<'r>, Unroutable>, SampleVerdict);
 
 /// Decides about a sample as a worker does.
 ///
@@ -329,10 +342,11 @@ fn decide<'r>(
     head: RoutingHead<'r>,
 ) -> Result<SampleDecision<'r>, AdminRefusal> {
     let body = Bytes::from(sample.body.clone().unwrap_or_default());
-    let client = sample.client.map(|peer| options.client(head.headers, peer));
+    let address = sample.client.map(|peer| options.client(head.headers, peer));
+    let client = SampleClient { address, has_certificate: sample.certificate };
     let at_port = |port| {
-        let routed = options.route_sample((head, body.clone()), client.map(|it| it.address), port);
-        (routed, options.judge_sample((head, body.clone()), client.as_ref(), port))
+        let routed = options.route_sample((head, body.clone()), address.map(|it| it.address), port);
+        (routed, options.judge_sample((head, body.clone()), client, port))
     };
     let in_host = || head.headers.get(header::HOST)?.to_str().ok()?.rsplit_once(':')?.1.parse().ok();
     if let Some(port) = sample.port.or_else(in_host) {

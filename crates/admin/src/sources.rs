@@ -46,6 +46,8 @@ pub struct AdminSources {
     pub unserved: UnservedPartitions,
     /// The routing options of the data listener, for `/v1/explain`.
     pub routing: Routing,
+    /// The path at which the data listener responds to health checks, before any route.
+    pub health_path: Option<String>,
     /// Request rates by key, from a sample of the last minute.
     pub key_rates: KeyRates,
     /// The slow starts of the backends; only in a proxy.
@@ -104,6 +106,7 @@ impl AdminSources {
             views,
             unserved: Arc::default(),
             routing,
+            health_path: None,
             key_rates: Arc::new(BTreeMap::new),
             ramp: None,
             awaits_checks: Arc::new(|| false),

@@ -19,7 +19,7 @@ pub use derived::{KeyPattern, KeyPatternError};
 pub(crate) use json::JsonBody;
 pub use json::JsonPointer;
 pub use ringway_http::client::address as client_address;
-pub use sample::{OwnResponse, RoutedSample};
+pub use sample::{OwnResponse, RoutedSample, SampleClient, SampleVerdict};
 
 /// The parts of a request's head that routing reads.
 #[derive(Debug, Clone, Copy)]

@@ -8,7 +8,7 @@ use ringway_route::Reason;
 
 pub use self::guards::PassedGuard;
 pub(crate) use self::guards::RewriteGuards;
-use crate::front_door::{has_parent_segment, has_several_readings};
+use crate::front_door::{has_parent_segment, has_several_readings, is_plain};
 use crate::percent::percent_decoded;
 use crate::template::{ANY_SEGMENT, PathTemplate, TemplateError, is_literal_byte};
 
@@ -114,6 +114,9 @@ impl PathRewrite {
     /// Whether guards for clients' paths could miss what the backend reads. They read the whole path in each way, while
     /// the backend reads only the copies. Of `/a%2Fb/admin%2Fx`, no reading has `admin` as the second segment.
     pub(crate) fn misleads_guards(&self, path: &str) -> bool {
+        if is_plain(path) {
+            return false;
+        }
         self.copies(path).is_some_and(|copies| {
             has_several_readings(&self.fill(|at| copies[at])) && has_several_readings(&without(path, &copies))
         })
@@ -130,6 +133,11 @@ impl PathRewrite {
         let (before, copied) = path.split_at_checked(start)?;
         let count = surplus.min(leading_slashes(copied));
         (count > 0).then(|| [before, &copied[count..]].concat())
+    }
+
+    /// `false` if the beginning of the results shows that none is one of these paths.
+    pub(crate) fn may_lead_to(&self, paths: &PathTemplate) -> bool {
+        if self.parts.is_empty() { paths.matches(&self.prefix) } else { paths.may_begin_with(&self.prefix) }
     }
 
     /// The text for each of `parts`.

@@ -615,9 +615,12 @@ pub(crate) struct ExplainArgs {
     /// The body of the request, or `@FILE`. A URL then stands for a `POST`.
     #[arg(long, value_name = "TEXT", requires = "request")]
     pub body: Option<String>,
-    /// The client's address, for routes that use it as the key.
+    /// The client's address, for access rules and for routes that use it as the key.
     #[arg(long, value_name = "ADDRESS", requires = "request")]
     pub from: Option<IpAddr>,
+    /// The client has a certificate that the proxy accepts. A pasted `curl --cert` says so, too.
+    #[arg(long, requires = "request")]
+    pub with_certificate: bool,
     /// Name of the key's route, if routes hash different parts of their keys. Without it, the first route.
     #[arg(long, value_name = "NAME")]
     pub route: Option<String>,

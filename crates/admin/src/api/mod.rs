@@ -717,9 +717,12 @@ pub struct SampleRequest {
     /// The header fields.
     #[serde(default)]
     pub headers: Vec<(String, String)>,
-    /// The client's address, for routes that use it as the key.
+    /// The client's address, for access rules and for routes that use it as the key.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub client: Option<IpAddr>,
+    /// Whether the client has a certificate that the listener accepts, for access rules.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub certificate: bool,
     /// The port of the listener. Default: the one in `Host`.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub port: Option<u16>,
@@ -751,6 +754,9 @@ pub struct RequestExplanation {
     /// The rule or guard that gives `own_status`, as a sentence.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub own_cause: Option<String>,
+    /// If the request names no client: the rule or guard that gives some addresses 403, as a sentence.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub for_some_addresses: Option<String>,
     /// Where in the request the key is, in words. `None`: the request has no key, and goes to any healthy node.
     pub key_from: Option<String>,
     /// The explanation of the key.

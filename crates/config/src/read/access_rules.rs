@@ -153,6 +153,21 @@ pub(super) fn check_rules(items: &[Field<'_>], routing: &RoutingOptions) {
     }
 }
 
+/// Warns of a rule that seems to be for all clients, in a file that also has clients of Redis.
+pub(super) fn warn_of_redis(items: &[Field<'_>], routing: &RoutingOptions, edge: &EdgeOptions) {
+    let is_optional = edge.client_tls.as_ref().is_some_and(|clients| !clients.is_required);
+    let seems_general = |rule: &AccessRule| {
+        let is_for_all = rule.requests == RequestMatch::default();
+        is_for_all || (rule.requires_certificate && is_optional)
+    };
+    if let Some((item, _)) = items.iter().zip(&routing.access_rules).find(|(_, rule)| seems_general(rule)) {
+        item.warn("the rule does not hold for the clients of Redis")
+            .accepted("rules for HTTP, and `redis.listen` behind a password or a firewall")
+            .because("rules judge HTTP requests, and `required: false` also admits Redis clients without a certificate")
+            .remedy("see that Redis is protected; for certificates, serve it by a proxy of its own with `required: true`");
+    }
+}
+
 /// Warns of guards that an earlier route passes, and of conditions that see nothing. `items` are the routes in the file.
 pub(super) fn check_routes(items: &[Field<'_>], routing: &RoutingOptions) {
     if items.is_empty() {

@@ -219,6 +219,9 @@ fn proxy(root: &Section<'_>, environment: Environment<'_>) -> Option<Config> {
     routes::check_reads(root, cluster.as_ref(), &routing);
     client_auth::guard_routes(root, &mut routing);
     access_rules::check_rules(&rule_items, &routing);
+    if pools.values().any(|pool| pool.redis.is_some()) {
+        access_rules::warn_of_redis(&rule_items, &routing, &edge);
+    }
     access_rules::check_routes(&route_items, &routing);
     edge::default_health_path(&mut edge, &routing.routes);
     routing.zone.clone_from(&router.zone);

@@ -268,7 +268,10 @@ fn route_name(
         || matching.path.as_ref().is_some_and(PathTemplate::has_pattern)
         || !conditions.query.is_empty()
         || !conditions.headers.is_empty();
-    match earlier.iter().flatten().filter(|it| it.name.split(" #").next() == Some(&name)).count() {
+    let is_namesake = |it: &&RouteOptions| {
+        it.name.strip_prefix(&name).is_some_and(|rest| rest.is_empty() || rest.starts_with(" #"))
+    };
+    match earlier.iter().flatten().filter(is_namesake).count() {
         _ if name.is_empty() => "default".to_owned(),
         count @ 1.. if is_abridged => format!("{name} #{}", count + 1),
         _ => name,
@@ -287,16 +290,16 @@ fn check_against_earlier(
         all
     };
     for (index, other) in earlier.iter().enumerate().filter_map(|(i, r)| r.as_ref().map(|r| (i, r))) {
-        let other_name = echo(&other.name);
+        let other_name = || echo(&other.name);
         if other.name == route.name {
-            item.refuse(format!("routes[{index}] has the name `{other_name}` too"))
+            item.refuse(format!("routes[{index}] has the name `{}` too", other_name()))
                 .accepted("a name of its own for each route; without one it is named after what it matches")
                 .because("their metrics and problems could not be told apart")
                 .remedy("add a `name:`, or take one of the routes out");
             return;
         }
         if covers(&other.matching, &route.matching) && conditions(other).cover(&conditions(route)) {
-            item.warn(format!("no request gets here: routes[{index}], `{other_name}`, takes them all"))
+            item.warn(format!("no request gets here: routes[{index}], `{}`, takes them all", other_name()))
                 .accepted("narrower routes before wider ones")
                 .because("the first route that matches wins")
                 .remedy(format!("move it before routes[{index}]"));

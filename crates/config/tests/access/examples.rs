@@ -134,9 +134,9 @@ fn printed_rule_keeps_the_exceptions_and_hides_values() {
          {{ match: {{ headers: {{ X-Canary: '1' }} }}, pool: b }}, {ADMIN}"
     );
     let overlaps = Site::load(&format!("routes: [{routes}]")).unwrap().routing.guard_overlaps();
-    let (_, rule) = overlaps[0].remedy.split_once(": ").unwrap();
+    let rule = overlaps[0].rule.as_ref().unwrap();
     assert!(!rule.contains("s3cret"), "{rule}");
-    let site = with_rules(&rule.replace("SAME_VALUE", "s3cret"), &routes).unwrap();
+    let site = with_rules(&rule.replace("[copy the value from the route]", "s3cret"), &routes).unwrap();
     assert_eq!(site.warnings, [""; 0]);
     let lines = ["GET /admin/users", "GET /admin/login", "GET /admin/hook?token=s3cret", "GET /shop"];
     assert_eq!(lines.map(|line| status(&site, line, &[("x-canary", "1")])), [403, 200, 200, 200]);
@@ -178,8 +178,100 @@ fn rule_for_a_port_also_holds_at_the_unix_socket() {
     let site = with_rules("{ match: { port: 8080 }, allow: [10.0.0.0/8] }", "{ pool: a }").unwrap();
     let uri = &http::Uri::from_static("/");
     let head = crate::RoutingHead { method: &http::Method::GET, uri, headers: &http::HeaderMap::new() };
-    let client = crate::Client::of_peer(STRANGER.parse().unwrap());
-    let is_refused =
-        |port| site.routing.judge_sample((head, crate::Bytes::new()), Some(&client), port).is_some();
+    let verdict =
+        |port| site.routing.judge_sample((head, crate::Bytes::new()), crate::SampleClient::default(), port);
+    let is_refused = |port| verdict(port).for_some_addresses.is_some();
     assert_eq!([8080, 0, 8081].map(is_refused), [true, true, false]);
+}
+
+#[test]
+fn rule_ends_a_warning_only_if_its_exceptions_leave_the_guard_shut() {
+    let canary = "{ match: { headers: { X-Canary: '1' } }, pool: b }";
+    let routes = format!("{{ match: {{ path: /admin/login }}, pool: a }}, {canary}, {ADMIN}");
+    for (except, is_warned) in [
+        ("path: /shop", false),
+        ("path: /admin/login", false),
+        ("path: /admin/users", true),
+        ("method: GET", true),
+        ("pattern: '^/a'", true),
+        ("host: www.example", true),
+    ] {
+        let site =
+            with_rules(&format!("{{ except: {{ {except} }}, allow: [10.0.0.0/8] }}"), &routes).unwrap();
+        assert_eq!(site.warnings.concat().contains("passes the `allow`"), is_warned, "{except}");
+    }
+}
+
+#[test]
+fn remedy_names_what_the_rule_closes_and_offers_the_exception() {
+    let routes = "{ match: { path: '/.well-known/**' }, pool: b }, { match: { host: a }, pool: a, allow: [10.0.0.0/8] }";
+    let overlaps = Site::load(&format!("routes: [{routes}]")).unwrap().routing.guard_overlaps();
+    let offer = "{ path: '/.well-known/**' }";
+    assert!(overlaps[0].remedy.contains(&format!("add `{offer}` to the rule's `except`")), "{overlaps:?}");
+    let rule = overlaps[0].rule.as_ref().unwrap().replace("allow:", &format!("except: {offer}, allow:"));
+    let site = with_rules(&rule, routes).unwrap();
+    assert_eq!((status(&site, "GET /.well-known/a", &[("host", "a")]), site.warnings.len()), (200, 0));
+
+    let blog = "{ match: { path: '/blog/{rest...}' }, rewrite: '/{rest}', pool: b }";
+    let site =
+        Site::load(&format!("routes: [{blog}, {{ match: {{ method: PUT }}, pool: a }}, {ADMIN}]")).unwrap();
+    assert!(site.warnings.concat().contains("rewrites to its paths, as by routes[0]"), "{:?}", site.warnings);
+}
+
+#[test]
+fn rule_for_all_clients_gets_a_warning_beside_redis() {
+    let warnings = |rule: &str| {
+        let text = format!(
+            "pools: {{ a: ['127.0.0.1:1'], r: {{ list: ['127.0.0.1:2'], redis: {{ listen: '127.0.0.1:3' }} }} }}\n\
+             front_door: {{ rules: [{{ {rule} allow: [10.0.0.0/8] }}] }}\nroutes: [{{ pool: a }}]"
+        );
+        format!("{:?}", ringway_config::load_str("site.yaml", &text).unwrap().warnings)
+    };
+    assert_eq!(
+        ["", "match: { path: /a },"].map(|it| warnings(it).contains("clients of Redis")),
+        [true, false]
+    );
+}
+
+#[test]
+fn last_route_with_404_or_a_redirect_refuses_no_usual_request() {
+    for (first, last, line, expected) in [
+        (r"pattern: '\.pdf$'", 404, "GET /f/a;b.pdf", 200),
+        (r"pattern: '\.pdf$'", 403, "GET /f/a;b.pdf", 403),
+        ("query: { tag: a }", 302, "GET /?tag=a&tag=b", 200),
+        ("query: { tag: a }", 404, "GET /?tag=a&tag=b", 200),
+        ("path: '/npm/{name}'", 302, "GET /npm/@s%2fn", 200),
+        ("path: '/npm/{name}'", 302, "GET /npm/..%2fn", 302),
+        ("path: '/npm/{name}'", 404, "GET /npm/..%2fn", 404),
+    ] {
+        let text =
+            format!("routes: [{{ match: {{ {first} }}, pool: a }}, {{ answer: {{ status: {last} }} }}]");
+        assert_eq!(status(&Site::load(&text).unwrap(), line, &[]), expected, "{text}: {line}");
+    }
+}
+
+#[test]
+fn page_or_redirect_swallows_no_path_whose_first_segment_could_be_a_host() {
+    for (answer, line, expected) in [
+        (201, "POST //webhook", 200),
+        (302, "POST //webhook", 200),
+        (302, "POST //api/old", 200),
+        (302, "POST //old", 302),
+        (403, "POST //api/old", 403),
+    ] {
+        let first = format!("{{ match: {{ path: [/, /old] }}, answer: {{ status: {answer} }} }}");
+        let site = Site::load(&format!("routes: [{first}, {{ pool: a }}]")).unwrap();
+        assert_eq!(status(&site, line, &[]), expected, "{answer}: {line}");
+    }
+}
+
+#[test]
+fn rewriting_route_stays_open_by_an_exception_for_both_its_paths() {
+    let routes = "{ match: { path: '/api/{r...}' }, rewrite: '/v1/{r}', pool: b }, \
+                  { match: { host: a }, pool: a, allow: [10.0.0.0/8] }";
+    let warning = Site::load(&format!("routes: [{routes}]")).unwrap().warnings.concat();
+    assert!(warning.contains("and also the paths that its `rewrite` gives"), "{warning}");
+    let rule = "{ match: { host: a }, except: { path: ['/api/{r...}', '/v1/**'] }, allow: [10.0.0.0/8] }";
+    let site = with_rules(rule, routes).unwrap();
+    assert_eq!(["GET /api/x", "GET /v1/x"].map(|line| status(&site, line, &[("host", "a")])), [200, 403]);
 }

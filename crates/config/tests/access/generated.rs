@@ -1,7 +1,5 @@
 //! Generated files with generated requests. `cargo xtask long access-rules` runs more of them.
 
-#![expect(clippy::print_stdout, reason = "the long run reports its figures")]
-
 use ringway_base::Rng;
 
 use crate::model::{Match, Meaning, Request, one_in, pick, shuffle, spelled_path};
@@ -138,7 +136,10 @@ fn request_gets_around_a_guard_in_a_route_only_by_a_nested_exception_or_with_a_w
         // A file needs a pool, even if all other routes have an answer.
         routes.push("pool: a".to_owned());
         let sections = routes_section(&routes);
-        let site = Site::load(&sections).unwrap();
+        // A rule may replace a warning. Its exceptions may then name only what an earlier route takes.
+        let rule = Rule { demand: GUARDS[0].trim_start_matches("pool: a, "), ..Rule::random(rng) };
+        let in_yaml = if one_in(rng, 2) { rule.in_yaml() } else { String::new() };
+        let site = Site::load(&format!("front_door: {{ rules: [{in_yaml}] }}\n{sections}")).unwrap();
         let overlaps = site.routing.guard_overlaps();
         assert!(overlaps.iter().all(|it| site.warnings.concat().contains(&it.remedy)));
         for _ in 0..REQUESTS_PER_FILE {
@@ -151,11 +152,16 @@ fn request_gets_around_a_guard_in_a_route_only_by_a_nested_exception_or_with_a_w
             let fitting: Vec<_> =
                 (0..matches.len()).filter(|at| matches[*at].fits(&meaning, meaning.path)).collect();
             for guard in fitting.iter().copied().filter(|at| guards[*at].is_some()) {
-                let is_inside = |earlier: &usize| {
-                    Meaning::all()
-                        .all(|it| !matches[*earlier].fits(&it, it.path) || matches[guard].fits(&it, it.path))
+                let fits = |at: usize, it: &Meaning| matches[at].fits(it, it.path);
+                let names_a_route = |freed: &Match| {
+                    let opened: Vec<_> =
+                        Meaning::all().filter(|it| freed.fits(it, it.path) && fits(guard, it)).collect();
+                    !in_yaml.is_empty()
+                        && freed.fits(&meaning, meaning.path)
+                        && (0..guard).any(|earlier| opened.iter().all(|it| fits(earlier, it)))
                 };
-                if fitting[0] < guard && is_inside(&fitting[0]) {
+                let is_nested = Meaning::all().all(|it| !fits(fitting[0], &it) || fits(guard, &it));
+                if fitting[0] < guard && (is_nested || rule.exceptions.iter().any(names_a_route)) {
                     by_exception += 1;
                 } else {
                     assert!(
@@ -166,10 +172,12 @@ fn request_gets_around_a_guard_in_a_route_only_by_a_nested_exception_or_with_a_w
                 }
             }
         }
-        // The printed rule ends the warning.
-        for overlap in overlaps.iter().filter(|it| !it.remedy.contains("SAME_VALUE")) {
-            let (_, rule) = overlap.remedy.split_once(": ").unwrap();
-            let mended = Site::load(&format!("front_door: {{ rules: [{rule}] }}\n{sections}")).unwrap();
+        // The printed rule ends the warning, unless a value must be copied into it. Then the file is refused.
+        for overlap in &overlaps {
+            let rule = overlap.rule.as_ref().unwrap();
+            let mended = Site::load(&format!("front_door: {{ rules: [{rule}] }}\n{sections}"));
+            assert_eq!(mended.is_err(), rule.contains("copy the value"), "{rule}");
+            let Ok(mended) = mended else { continue };
             assert!(
                 mended.routing.guard_overlaps().iter().all(|it| it.guard != overlap.guard),
                 "{}",
@@ -192,12 +200,14 @@ fn file_without_guards_serves_every_path_that_has_a_route_and_no_parent_segment(
     for seed in 0..file_count() {
         let rng = &mut Rng::new(seed);
         let routes: Vec<_> = (0..=rng.below(4)).map(|_| open_route(rng)).collect();
-        let site = Site::load(&routes_section(&routes)).unwrap();
+        let last = one_in(rng, 3).then(|| "answer: { status: 404 }".to_owned());
+        let site = Site::load(&routes_section(&[&routes[..], last.as_slice()].concat())).unwrap();
+        let without_last = Site::load(&routes_section(&routes)).unwrap();
         for _ in 0..REQUESTS_PER_FILE {
             let meaning = Meaning::random(rng);
             let target = spelled_path(rng, meaning.path, false) + pick(rng, &ENDS);
             let request = Request { target, ..meaning.plain() };
-            let has_route = site.has_route(&request);
+            let has_route = without_last.has_route(&request);
             let status = site.decide(&request, STRANGER).status();
             assert_eq!(status, if has_route { 200 } else { 404 }, "seed {seed}: {request:?}\n{}", site.text);
             served += u64::from(has_route);

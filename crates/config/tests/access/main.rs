@@ -13,7 +13,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Method, Uri};
 use ringway_config::{Config, load_str};
-use ringway_proxy::key::RoutingHead;
+use ringway_proxy::key::{RoutingHead, SampleClient};
 use ringway_proxy::{Client, RoutingOptions};
 
 use self::model::Request;
@@ -78,9 +78,8 @@ impl Site {
         let (method, uri, headers) = parsed(request);
         let head = RoutingHead { method: &method, uri: &uri, headers: &headers };
         let address: IpAddr = client.parse().unwrap();
-        if let Some(own) =
-            self.routing.judge_sample((head, Bytes::new()), Some(&Client::of_peer(address)), PORT)
-        {
+        let client = SampleClient { address: Some(Client::of_peer(address)), has_certificate: false };
+        if let Some(own) = self.routing.judge_sample((head, Bytes::new()), client, PORT).own_response {
             return Outcome::Responded(own.status);
         }
         match self.routing.route_sample((head, Bytes::new()), Some(address), PORT) {

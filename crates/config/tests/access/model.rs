@@ -46,15 +46,15 @@ fn is_below(path: &str, prefix: &str) -> bool {
     path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-pub fn pick<T: Copy>(rng: &mut Rng, items: &[T]) -> T {
+pub(crate) fn pick<T: Copy>(rng: &mut Rng, items: &[T]) -> T {
     items[rng.index(items.len())]
 }
 
-pub fn one_in(rng: &mut Rng, count: u64) -> bool {
+pub(crate) fn one_in(rng: &mut Rng, count: u64) -> bool {
     rng.below(count) == 0
 }
 
-pub fn shuffle<T>(rng: &mut Rng, items: &mut [T]) {
+pub(crate) fn shuffle<T>(rng: &mut Rng, items: &mut [T]) {
     for end in (1..items.len()).rev() {
         items.swap(end, rng.index(end + 1));
     }
@@ -62,8 +62,8 @@ pub fn shuffle<T>(rng: &mut Rng, items: &mut [T]) {
 
 /// A request as a backend understands it.
 #[derive(Debug, Clone, Copy)]
-pub struct Meaning {
-    pub path: &'static str,
+pub(crate) struct Meaning {
+    pub(crate) path: &'static str,
     method: &'static str,
     host: &'static str,
     canary: Option<&'static str>,
@@ -77,14 +77,14 @@ const ACTIONS: [Option<&str>; 3] = [None, Some("view"), Some("delete")];
 
 /// A request as a client sends it.
 #[derive(Debug)]
-pub struct Request {
-    pub method: &'static str,
-    pub target: String,
-    pub headers: Vec<(&'static str, String)>,
+pub(crate) struct Request {
+    pub(crate) method: &'static str,
+    pub(crate) target: String,
+    pub(crate) headers: Vec<(&'static str, String)>,
 }
 
 impl Meaning {
-    pub fn random(rng: &mut Rng) -> Self {
+    pub(crate) fn random(rng: &mut Rng) -> Self {
         Self {
             path: pick(rng, &PATHS),
             method: pick(rng, &METHODS),
@@ -95,7 +95,7 @@ impl Meaning {
     }
 
     /// Every meaning that there is.
-    pub fn all() -> impl Iterator<Item = Self> {
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
         (0..PATHS.len() * 36).map(|number| Self {
             method: METHODS[number % 2],
             host: HOSTS[number / 2 % 2],
@@ -106,7 +106,7 @@ impl Meaning {
     }
 
     /// The usual spelling.
-    pub fn plain(&self) -> Request {
+    pub(crate) fn plain(&self) -> Request {
         let query = self.action.map(|action| format!("?action={action}")).unwrap_or_default();
         let mut headers = vec![("host", self.host.to_owned())];
         headers.extend(self.canary.map(|value| ("x-canary", value.to_owned())));
@@ -114,7 +114,7 @@ impl Meaning {
     }
 
     /// A spelling that some common server understands in this way.
-    pub fn spelled(&self, rng: &mut Rng) -> Request {
+    pub(crate) fn spelled(&self, rng: &mut Rng) -> Request {
         let mut request = self.plain();
         let mut query = request.target.split_off(self.path.len());
         request.target = spelled_path(rng, self.path, true);
@@ -137,7 +137,7 @@ impl Meaning {
 }
 
 /// A path that Tomcat reads as `path`.
-pub fn spelled_path(rng: &mut Rng, path: &str, may_have_parent: bool) -> String {
+pub(crate) fn spelled_path(rng: &mut Rng, path: &str, may_have_parent: bool) -> String {
     const SEPARATORS: [&str; 7] = ["//", "/./", "%2F", "/;a=b/", "/%2e/", "/x/../", "/users/%2E%2e/"];
     let separators = if may_have_parent { &SEPARATORS[..] } else { &SEPARATORS[..5] };
     let mut spelled = String::new();
@@ -156,7 +156,7 @@ pub fn spelled_path(rng: &mut Rng, path: &str, may_have_parent: bool) -> String 
 
 /// A `match` section.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Match {
+pub(crate) struct Match {
     path: Option<PathSetting>,
     method: Option<&'static str>,
     host: Option<&'static str>,
@@ -192,7 +192,7 @@ impl Condition {
 }
 
 impl Match {
-    pub fn random(rng: &mut Rng) -> Self {
+    pub(crate) fn random(rng: &mut Rng) -> Self {
         Self {
             path: (!one_in(rng, 5)).then(|| pick(rng, &PATH_SETTINGS)),
             method: one_in(rng, 6).then(|| pick(rng, &METHODS)),
@@ -203,7 +203,7 @@ impl Match {
     }
 
     /// Whether the request fits, if its path is this one.
-    pub fn fits(&self, request: &Meaning, path: &str) -> bool {
+    pub(crate) fn fits(&self, request: &Meaning, path: &str) -> bool {
         self.path.is_none_or(|(_, means)| means(path))
             && self.method.is_none_or(|method| method == request.method)
             && self.host.is_none_or(|host| host == request.host)

@@ -111,6 +111,12 @@ impl ClientAuth {
         Ok(Arc::new(auth))
     }
 
+    /// The settings that it was loaded by.
+    #[must_use]
+    pub fn options(&self) -> &ClientAuthOptions {
+        &self.options
+    }
+
     /// Like [`Self::load`], but does not parse unchanged files again: a revocation list can have megabytes.
     pub(super) fn read_again(self: &Arc<Self>) -> Result<Arc<Self>, TlsError> {
         let certificates = pem::certificates(&self.options.ca)?;
@@ -184,7 +190,7 @@ impl ClientAuth {
     }
 
     fn judge_authority(&self, authority: &ClientAuthority, now: SystemTime) -> Option<ClientAuthNotice> {
-        const REFUSED: &str = "its clients are refused";
+        const REFUSED: &str = "the clients that only it vouches for are refused";
         let (from, until) = authority.dates;
         let (problem, consequence, remedy) = if now > until {
             let remedy = "renew it, or take it out if no client needs it";

@@ -5,14 +5,15 @@ use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 
-use http::{HeaderName, Uri};
+use http::{HeaderName, StatusCode, Uri};
+use ipnet::IpNet;
 use ringway_http::client::Client;
 use ringway_route::Reason;
 
 use super::{AccessRule, FrontDoor, HeaderChange, fit};
 use crate::key::{RoutingHead, Sender};
-use crate::matching::{Conditions, Routes};
-use crate::options::RoutingOptions;
+use crate::matching::{Conditions, RouteConditions, Routes};
+use crate::options::{RouteMatch, RouteOptions, RoutingOptions};
 use crate::policy::RoutePolicy;
 use crate::rewrite::RewriteGuards;
 
@@ -40,11 +41,35 @@ pub(crate) struct AccessControl {
 pub(crate) struct Applicant<'a> {
     pub(crate) head: RoutingHead<'a>,
     pub(crate) sender: &'a Sender<'a>,
-    /// `None` for a sample that names no client. Addresses are not judged then.
-    pub(crate) client: Option<&'a Client>,
+    pub(crate) address: ClientAddress<'a>,
+    /// The client has a verified certificate.
+    pub(crate) has_certificate: bool,
     pub(crate) route: Option<usize>,
     /// The hashed part of the key. `None` if it is in the unread body, and empty if the request has none.
     pub(crate) key: Option<&'a [u8]>,
+}
+
+/// What `allow` and `deny` judge. A sample that names no client is tried with both extremes.
+#[derive(Clone, Copy)]
+pub(crate) enum ClientAddress<'a> {
+    Of(&'a Client),
+    PassingEveryList,
+    PassingNoList,
+}
+
+impl ClientAddress<'_> {
+    /// Whether the client is in one network of each list of `allow`, and in none of `deny`. An unknown client passes no
+    /// `allow`.
+    pub(super) fn passes(self, allow: &[Vec<IpNet>], deny: &[IpNet]) -> bool {
+        let client = match self {
+            Self::Of(client) => client,
+            Self::PassingEveryList => return true,
+            Self::PassingNoList => return allow.is_empty() && deny.is_empty(),
+        };
+        let has_client =
+            |networks: &[IpNet]| networks.iter().any(|network| network.contains(&client.address));
+        !has_client(deny) && allow.iter().all(|list| client.is_known && has_client(list))
+    }
 }
 
 /// Why a request gets an error.
@@ -83,13 +108,17 @@ impl AccessControl {
             options.access_rules.iter().flat_map(AccessRule::header_names).cloned().collect();
         headers_of_rules.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
         headers_of_rules.dedup();
+        let routes = || options.routes.iter().zip(&policies);
+        let has_route_guards = routes()
+            .any(|(route, policy)| has_own_guards(route, policy) || is_exempt(policy))
+            || options.front_door.iter().any(FrontDoor::counts_by_key);
         Self {
             conditions: Conditions::of_all(&options),
             doors: front_doors(&options),
             rewrite_guards: RewriteGuards::new(&options.routes, &policies),
             removed_headers: options.removed_headers(),
             headers_of_rules,
-            has_route_guards: has_route_guards(&options),
+            has_route_guards,
             policies,
             options,
         }
@@ -119,6 +148,17 @@ impl AccessControl {
         self.policies[route].has_answer()
     }
 
+    /// Whether a route has an answer that is no error.
+    pub(super) fn has_page_or_redirect(&self, route: usize) -> bool {
+        let answer = self.policies[route].front_door.as_ref().and_then(|door| door.answer.as_ref());
+        answer.is_some_and(|answer| answer.status < StatusCode::BAD_REQUEST)
+    }
+
+    /// Whether a route responds with 404 to all requests that are left, as the proxy would without it.
+    pub(super) fn stands_for_no_route(&self, route: usize) -> bool {
+        stands_for_no_route(&self.options.routes[route], &self.policies[route])
+    }
+
     /// Whether a route leads to ordinary servers, and not to storage nodes.
     pub(super) fn has_plain_servers(&self, route: usize) -> bool {
         self.policies[route].has_pool() || self.options.headers.plain_backends
@@ -146,11 +186,23 @@ impl AccessControl {
     /// *Errors*: the path cannot be rewritten, or guards could not tell which path it becomes.
     pub(crate) fn rewritten(&self, route: usize, sent: &Uri) -> Result<Option<Uri>, Reason> {
         let Some(rewrite) = &self.policies[route].rewrite else { return Ok(None) };
-        let has_guards = self.has_route_guards || !self.options.access_rules.is_empty();
-        if has_guards && rewrite.misleads_guards(sent.path()) {
+        if rewrite.misleads_guards(sent.path()) && self.may_guard_a_part_of(route) {
             return Err(Reason::RewriteRefused);
         }
         rewrite.target(sent).map(Some)
+    }
+
+    /// Whether a rule or another route may guard some paths of this route more strictly.
+    #[cold]
+    fn may_guard_a_part_of(&self, own: usize) -> bool {
+        let guards_paths = |other: usize| {
+            let route = &self.options.routes[other];
+            other != own && route.matching.path.is_some() && has_own_guards(route, &self.policies[other])
+        };
+        let mut of_rules = self.options.access_rules.iter().flat_map(AccessRule::all_matches);
+        of_rules.any(|it| it.matching.path.is_some())
+            || is_exempt(&self.policies[own])
+            || (0..self.policies.len()).any(guards_paths)
     }
 }
 
@@ -168,11 +220,23 @@ impl RoutingOptions {
     }
 }
 
-fn has_route_guards(options: &RoutingOptions) -> bool {
-    let differs = |door: &FrontDoor| door.has_guard() || door.allows_plain || !door.exemptions.is_empty();
-    options.policies.values().flat_map(|policy| &policy.front_door).any(differs)
-        || options.routes.iter().any(|route| route.key.demands_certificate())
-        || options.front_door.iter().any(FrontDoor::counts_by_key)
+fn stands_for_no_route(route: &RouteOptions, policy: &RoutePolicy) -> bool {
+    let answer = policy.front_door.as_ref().and_then(|door| door.answer.as_ref());
+    let RouteMatch { path, host, method } = &route.matching;
+    answer.is_some_and(|answer| answer.status == StatusCode::NOT_FOUND)
+        && path.as_ref().is_none_or(|path| path.to_string() == "/**")
+        && host.is_none()
+        && method.is_none()
+        && policy.conditions == RouteConditions::default()
+}
+
+fn has_own_guards(route: &RouteOptions, policy: &RoutePolicy) -> bool {
+    route.key.demands_certificate() || policy.front_door.as_ref().is_some_and(FrontDoor::has_guard)
+}
+
+/// Whether a route is free of something that holds for the other routes.
+fn is_exempt(policy: &RoutePolicy) -> bool {
+    policy.front_door.as_ref().is_some_and(|door| door.allows_plain || !door.exemptions.is_empty())
 }
 
 /// The front door of each route, and then that of requests without a route. Empty if there is none.

@@ -9,8 +9,9 @@ use crate::options::RouteMatch;
 use crate::pattern::PathSearch;
 use crate::template::{PathSet, yaml_texts};
 
-/// Stands for the value of a condition in a printed `match`, because that value may be a secret.
-const HIDDEN_VALUE: &str = "SAME_VALUE";
+/// Stands for the value of a condition in a printed `match`, because that value may be a secret. A list is no
+/// valid value, so a file that keeps this text is refused.
+const HIDDEN_VALUE: &str = "[copy the value from the route]";
 
 /// The requests that a `match` fits.
 pub(super) struct MatchSet<'m> {

@@ -25,7 +25,7 @@ use http::{HeaderName, HeaderValue, StatusCode, header};
 use ipnet::IpNet;
 use ringway_http::client::Client;
 
-pub(crate) use access::{AccessControl, Applicant, front_doors};
+pub(crate) use access::{AccessControl, Applicant, ClientAddress, front_doors};
 pub use cors::Cors;
 pub(crate) use cors::is_preflight;
 pub use fit::RequestMatch;
@@ -93,14 +93,13 @@ impl FrontDoor {
     /// Whether `allow` and `deny` let a client pass.
     #[must_use]
     pub fn admits(&self, client: IpAddr) -> bool {
-        let has_client = |networks: &Vec<IpNet>| networks.iter().any(|network| network.contains(&client));
-        !has_client(&self.deny) && self.allow.iter().all(has_client)
+        self.admits_client(&Client { address: client, is_known: true, reported_tls: None })
     }
 
     /// [`Self::admits`] for a client that may be unknown. Such a client passes no `allow`.
     #[must_use]
     pub fn admits_client(&self, client: &Client) -> bool {
-        self.admits(client.address) && (client.is_known || self.allow.is_empty())
+        ClientAddress::Of(client).passes(&self.allow, &self.deny)
     }
 
     /// Whether the door has `allow` or `deny`.

@@ -3,17 +3,23 @@
 //! The first route wins. An earlier route that lies wholly inside a guard's `match` is an exception, like `/admin/login`
 //! before `/admin/**`. Any other overlap takes requests from the guard by accident.
 
+use std::fmt::Write as _;
+
 use ipnet::IpNet;
 
 use super::match_set::MatchSet;
+use super::rule_flaws::ComparedRule;
 use super::{AccessRule, FrontDoor, is_in};
 use crate::options::{RouteOptions, RoutingOptions};
 use crate::pattern::PathSearch;
 use crate::policy::RoutePolicy;
+use crate::rewrite::PathRewrite;
 use crate::template::yaml_texts;
 
 /// A printed rule has at most this many networks in a list.
 const PRINTED_NETWORKS_MAX: usize = 16;
+/// A remedy names at most this many routes for each side effect of its rule.
+const NAMED_ROUTES_MAX: usize = 4;
 
 /// An earlier route takes some requests of a guarded route, and is no exception within that route.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,13 +30,16 @@ pub struct GuardOverlap {
     pub earlier: usize,
     /// The problem, as a sentence that names both routes.
     pub problem: String,
-    /// What to write.
+    /// The entry of `front_door.rules` in YAML, if a rule can express the guard.
+    pub rule: Option<String>,
+    /// What to write, and what else that changes.
     pub remedy: String,
 }
 
 /// A route with what the comparison needs of it.
 struct ComparedRoute<'o> {
     options: &'o RouteOptions,
+    rewrite: Option<&'o PathRewrite>,
     /// Its own guards, and those together with the guards of all routes.
     own_door: FrontDoor,
     whole_door: FrontDoor,
@@ -45,12 +54,11 @@ impl RoutingOptions {
     #[must_use]
     pub fn guard_overlaps(&self) -> Vec<GuardOverlap> {
         let policies = self.policies_in_order();
-        let rules = self.access_rules.iter();
-        let rules: Vec<_> = rules
-            .map(|it| (it, MatchSet::of_guard(&it.requests.matching, &it.requests.conditions)))
-            .collect();
-        let compared = |(route, policy)| ComparedRoute::new(route, policy, self.front_door.as_ref(), &rules);
-        let routes: Vec<_> = self.routes.iter().zip(&policies).map(compared).collect();
+        let rules: Vec<_> = self.access_rules.iter().map(ComparedRule::new).collect();
+        let mut routes: Vec<ComparedRoute<'_>> = Vec::new();
+        for (route, policy) in self.routes.iter().zip(&policies) {
+            routes.push(ComparedRoute::new(route, policy, self.front_door.as_ref(), &rules, &routes));
+        }
         let is_guarded = |at: &usize| routes[*at].own_door.has_guard() || routes[*at].missing_rule.is_some();
         (0..routes.len()).filter(is_guarded).filter_map(|at| first_overlap(&routes, at)).collect()
     }
@@ -58,40 +66,70 @@ impl RoutingOptions {
 
 fn first_overlap(routes: &[ComparedRoute<'_>], guard: usize) -> Option<GuardOverlap> {
     let guarded = &routes[guard];
-    for (earlier, route) in routes[..guard].iter().enumerate() {
-        // No backend gets the requests of a route with an answer.
-        if route.own_door.answer.is_some() {
-            continue;
-        }
-        let Some(setting) = guarded.setting_missing_in(route) else { continue };
-        if guarded.guarded_requests.covers(&route.requests) {
-            continue;
-        }
-        let example = match route.requests.common_path(&guarded.guarded_requests) {
-            PathSearch::Missing => continue,
-            PathSearch::Found(path) => format!(", such as some for `{path}`"),
-            PathSearch::Undecided => String::new(),
-        };
-        let both = [&route.requests, &guarded.guarded_requests];
-        if routes[..earlier].iter().any(|first| first.requests.covers_common_part(&both)) {
-            continue;
-        }
-        let problem = format!(
-            "routes[{earlier}], `{}`, comes first and passes the {setting} of `{}` with its requests{example}",
-            route.options.name, guarded.options.name
+    let mut passing =
+        (0..guard).filter_map(|earlier| Some((earlier, passes(routes, earlier, guard)?))).peekable();
+    let (earlier, (setting, search)) = passing.peek()?.clone();
+    let example = match search {
+        PathSearch::Found(path) => format!(", such as some for `{path}`"),
+        PathSearch::Missing | PathSearch::Undecided => String::new(),
+    };
+    let problem = format!(
+        "routes[{earlier}], `{}`, comes first and passes the {setting} of `{}` with its requests{example}",
+        routes[earlier].options.name, guarded.options.name
+    );
+    let Some(rule) =
+        guarded.missing_rule.as_ref().filter(|rule| routes[earlier].lacked_part_of(rule).is_some())
+    else {
+        let remedy = format!(
+            "give routes[{earlier}] the same {setting}, or put a route for the requests of both first"
         );
-        let remedy = match &guarded.missing_rule {
-            Some(rule) if route.lacked_part_of(rule).is_some() => format!(
-                "add this entry to `front_door.rules`, which hold in any order: {}",
-                rule_in_yaml(rule, guarded, &routes[..guard])
-            ),
-            _ => format!(
-                "give routes[{earlier}] the same {setting}, or put a route for the requests of both first"
-            ),
-        };
-        return Some(GuardOverlap { guard, earlier, problem, remedy });
+        return Some(GuardOverlap { guard, earlier, problem, rule: None, remedy });
+    };
+    let in_yaml = rule_in_yaml(rule, guarded, &routes[..guard]);
+    let mut remedy = format!("add this entry to `front_door.rules`: {in_yaml}");
+    // Only the operator knows whether an overlap is meant.
+    for (earlier, _) in passing.by_ref().take(NAMED_ROUTES_MAX) {
+        let ComparedRoute { requests, rewrite, .. } = &routes[earlier];
+        _ = write!(remedy, "; to keep routes[{earlier}] open there, add `{requests}` to the rule's `except`");
+        if rewrite.is_some() {
+            remedy.push_str(", and also the paths that its `rewrite` gives");
+        }
     }
-    None
+    if passing.next().is_some() {
+        remedy.push_str("; further earlier routes overlap, too");
+    }
+    let leads_there = |at: &usize| {
+        let paths = guarded.options.matching.path.as_ref();
+        *at != guard
+            && routes[*at].rewrite.is_some_and(|rewrite| paths.is_none_or(|it| rewrite.may_lead_to(it)))
+    };
+    let rewriting = (0..routes.len()).filter(leads_there).take(NAMED_ROUTES_MAX);
+    let rewriting: Vec<_> = rewriting.map(|at| format!("routes[{at}]")).collect();
+    if !rewriting.is_empty() {
+        _ = write!(
+            remedy,
+            "; at any pool, it also refuses rewrites to its paths, as by {}",
+            rewriting.join(", ")
+        );
+    }
+    Some(GuardOverlap { guard, earlier, problem, rule: Some(in_yaml), remedy })
+}
+
+/// If the route `earlier` passes a guard of the route `guard` by accident: the guard's name, and a path of both.
+fn passes(routes: &[ComparedRoute<'_>], earlier: usize, guard: usize) -> Option<(&'static str, PathSearch)> {
+    let (route, guarded) = (&routes[earlier], &routes[guard]);
+    // No backend gets the requests of a route with an answer.
+    if route.own_door.answer.is_some() {
+        return None;
+    }
+    let setting = guarded.setting_missing_in(route)?;
+    let search = route.requests.common_path(&guarded.guarded_requests);
+    if search == PathSearch::Missing || guarded.guarded_requests.covers(&route.requests) {
+        return None;
+    }
+    let both = [&route.requests, &guarded.guarded_requests];
+    let is_taken_before = routes[..earlier].iter().any(|first| first.requests.covers_common_part(&both));
+    (!is_taken_before).then_some((setting, search))
 }
 
 impl<'o> ComparedRoute<'o> {
@@ -99,18 +137,22 @@ impl<'o> ComparedRoute<'o> {
         options: &'o RouteOptions,
         policy: &'o RoutePolicy,
         of_all: Option<&FrontDoor>,
-        rules: &[(&AccessRule, MatchSet<'o>)],
+        rules: &[ComparedRule<'_>],
+        earlier: &[Self],
     ) -> Self {
         let own_door = policy.front_door.clone().unwrap_or_default();
         let guarded_requests = MatchSet::of_guard(&options.matching, &policy.conditions);
         let wanted = as_rule(&own_door, options);
-        let has_wanted = |(rule, requests): &(&AccessRule, MatchSet<'o>)| {
+        let has_wanted = |compared: &ComparedRule<'_>| {
+            let rule = compared.rule;
             lacked_part(&wanted, rule.allow.as_slice(), &rule.deny, rule.requires_certificate).is_none()
-                && requests.covers(&guarded_requests)
+                && compared
+                    .stands_in_for(&guarded_requests, &Vec::from_iter(earlier.iter().map(|it| &it.requests)))
         };
         let is_missing = wanted != AccessRule::default() && !rules.iter().any(has_wanted);
         Self {
             options,
+            rewrite: policy.rewrite.as_ref(),
             whole_door: of_all.map_or_else(|| own_door.clone(), |of_all| own_door.behind(of_all)),
             own_door,
             requests: MatchSet::new(&options.matching, &policy.conditions),
@@ -202,7 +244,7 @@ fn rule_in_yaml(rule: &AccessRule, guarded: &ComparedRoute<'_>, earlier: &[Compa
     }
     let list = |networks: &[IpNet]| match networks {
         [one] => format!("[{}]", yaml_texts([one])),
-        many if many.len() > PRINTED_NETWORKS_MAX => "SAME_LIST".to_owned(),
+        many if many.len() > PRINTED_NETWORKS_MAX => "[copy the list from the route]".to_owned(),
         several => yaml_texts(several),
     };
     if let Some(allow) = &rule.allow {

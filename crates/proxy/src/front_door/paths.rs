@@ -155,6 +155,8 @@ pub(super) struct ReadPath {
     pub(super) has_dots: bool,
     /// One of them was `..`.
     pub(super) has_parent: bool,
+    /// The first segment was taken for a host.
+    pub(super) has_host: bool,
     /// Few servers read the path so, and usual requests would have no route.
     pub(super) is_loose: bool,
 }
@@ -195,8 +197,13 @@ fn loosely(path: &str) -> String {
 fn read_path(path: &str, steps: &[Step]) -> ReadPath {
     let mut segments: Vec<&str> = path.split('/').skip(1).collect();
     let is_loose = steps.contains(&Step::Semicolon);
-    let mut read =
-        ReadPath { path: String::with_capacity(path.len()), has_dots: false, has_parent: false, is_loose };
+    let mut read = ReadPath {
+        path: String::with_capacity(path.len()),
+        has_dots: false,
+        has_parent: false,
+        has_host: false,
+        is_loose,
+    };
     for step in steps {
         let split = |[upper, lower]: [&'static str; 2]| {
             segments
@@ -212,7 +219,10 @@ fn read_path(path: &str, steps: &[Step]) -> ReadPath {
             Step::Backslashes => split(["\\"; 2]),
             Step::EncodedBackslashes => split(["%5C", "%5c"]),
             Step::Authority => match segments.iter().position(|segment| !segment.is_empty()) {
-                Some(host @ 1..) => segments.split_off(host + 1),
+                Some(host @ 1..) => {
+                    read.has_host = true;
+                    segments.split_off(host + 1)
+                }
                 _ => segments,
             },
             Step::EmptySegments => {

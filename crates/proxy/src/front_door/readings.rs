@@ -10,6 +10,7 @@ use ringway_route::Reason;
 
 use super::FrontDoor;
 use super::access::{AccessControl, Applicant};
+use super::cors::is_preflight;
 use super::fit::{decoded_host, upper_case_method};
 use super::paths::{self, ReadPath};
 use crate::key::{self, KeySearch, RoutingHead, Sender};
@@ -22,10 +23,20 @@ pub(crate) struct Reading {
     pub(super) reached: ReachedRoute,
     /// The target as that server reads it.
     pub(super) uri: Uri,
-    /// The path stays within the request's own route, so the headers of that route prevail.
-    pub(super) is_within: bool,
+    pub(super) precedence: HeaderPrecedence,
     /// For a reading of the rewritten path: those guards of the route that apply.
     pub(crate) door: Option<Arc<FrontDoor>>,
+}
+
+/// Whose value a header gets, if the request's own route and that of a reading both set it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum HeaderPrecedence {
+    /// The path stays within the request's own route.
+    OwnRoute,
+    /// Only the method differs, as when a server runs the handler of `GET` for `HEAD`.
+    Reading,
+    /// The right value depends on the server, so both must be the same.
+    Neither,
 }
 
 #[derive(Debug)]
@@ -66,12 +77,22 @@ pub(super) fn others(
             if origin.is_left_by_dots(&read, is_within, &method, first.as_ref()) {
                 return Err(Reason::NoRoute);
             }
+            let is_only_other_method = method != head.method && uri.path() == head.uri.path();
             let first = first.and_then(|reached| origin.first_route(reached, &read, is_within));
-            for (reached, is_within) in first.into_iter().chain(all_reached.map(|later| (later, true))) {
+            let first = first.map(|(reached, precedence)| match precedence {
+                HeaderPrecedence::Neither if is_only_other_method => (reached, HeaderPrecedence::Reading),
+                _ => (reached, precedence),
+            });
+            // The client of a preflight has shown no value that fits.
+            let is_guard = |route| !access.stands_for_no_route(route) && !access.has_page_or_redirect(route);
+            let later = all_reached.filter(|it| is_preflight(head) || is_guard(it.route));
+            for (reached, precedence) in
+                first.into_iter().chain(later.map(|it| (it, HeaderPrecedence::OwnRoute)))
+            {
                 let is_same =
                     |it: &Reading| it.door.is_none() && it.reached.route == reached.route && it.uri == uri;
                 if !readings.iter().any(is_same) {
-                    readings.push(Reading { reached, uri: uri.clone(), is_within, door: None });
+                    readings.push(Reading { reached, uri: uri.clone(), precedence, door: None });
                 }
             }
         }
@@ -124,31 +145,39 @@ impl Origin<'_> {
         (has_left && !is_open) || (access.policies[own].pool_by_key.is_some() && has_other_key)
     }
 
-    /// The route that a reading takes, with [`Reading::is_within`]. `None` if that route adds no guard.
+    /// The route that a reading takes, with its precedence. `None` if that route adds no guard.
     fn first_route(
         &self,
         reached: ReachedRoute,
         read: &ReadPath,
         is_within: bool,
-    ) -> Option<(ReachedRoute, bool)> {
+    ) -> Option<(ReachedRoute, HeaderPrecedence)> {
         let Self { access, head, own, .. } = *self;
         let route = reached.route;
         if route == own {
             let is_new = read.has_dots || reached.key != self.own_key;
-            return is_new.then_some((reached, !read.has_dots));
+            let precedence =
+                if read.has_dots { HeaderPrecedence::Neither } else { HeaderPrecedence::OwnRoute };
+            return is_new.then_some((reached, precedence));
+        }
+        // `new URL` reads `//webhook` as `/`, whose page or redirect must not swallow that request.
+        let is_page = access.has_page_or_redirect(route);
+        if !read.has_parent && (access.stands_for_no_route(route) || (read.has_host && is_page)) {
+            return None;
         }
         let fits_request_line =
             |it: &Conditions| it.of_policy.fit_request_line(head.method, head.uri) == Ok(true);
         let is_fallback = (is_within || read.is_loose)
             && matching::is_match(&access.options.routes[route], head.method, head.uri, key::host(head))
             && access.conditions.get(route).is_none_or(fits_request_line);
-        // A route that responds to all other paths with 404 is the same as no route. Storage nodes split no key.
-        let answer = access.door(Some(route)).and_then(|door| door.answer.as_ref());
-        let is_missing = answer.is_some_and(|answer| answer.status == StatusCode::NOT_FOUND);
-        if is_fallback && (is_missing || !access.has_plain_servers(own)) {
-            return None;
+        if !is_fallback {
+            return Some((reached, HeaderPrecedence::Neither));
         }
-        Some((reached, is_fallback))
+        // A page or a redirect for all other paths is no guard against a key like `a%2Fb`. Storage nodes split no key.
+        let answer = access.door(Some(route)).and_then(|door| door.answer.as_ref());
+        let is_no_guard =
+            answer.is_some_and(|it| it.status == StatusCode::NOT_FOUND) || (is_within && is_page);
+        (!is_no_guard && access.has_plain_servers(own)).then_some((reached, HeaderPrecedence::OwnRoute))
     }
 }
 
@@ -180,7 +209,7 @@ pub(crate) fn behind_rewrite(
                     readings.push(Reading {
                         reached,
                         uri,
-                        is_within: true,
+                        precedence: HeaderPrecedence::OwnRoute,
                         door: Some(Arc::new(guard.door())),
                     });
                 }

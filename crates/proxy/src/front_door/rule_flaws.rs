@@ -28,8 +28,8 @@ pub enum RuleFlaw {
 }
 
 /// A rule with the sets of its requests.
-struct ComparedRule<'r> {
-    rule: &'r AccessRule,
+pub(super) struct ComparedRule<'r> {
+    pub(super) rule: &'r AccessRule,
     requests: MatchSet<'r>,
     exceptions: Vec<MatchSet<'r>>,
 }
@@ -63,7 +63,7 @@ impl AccessRule {
 }
 
 impl<'r> ComparedRule<'r> {
-    fn new(rule: &'r AccessRule) -> Self {
+    pub(super) fn new(rule: &'r AccessRule) -> Self {
         Self {
             rule,
             requests: MatchSet::of_guard(&rule.requests.matching, &rule.requests.conditions),
@@ -73,6 +73,16 @@ impl<'r> ComparedRule<'r> {
                 .map(|it| MatchSet::new(&it.matching, &it.conditions))
                 .collect(),
         }
+    }
+
+    /// Whether the rule applies to all requests of a guarded route. An exception may free only what one of the `earlier`
+    /// routes takes from that route anyway.
+    pub(super) fn stands_in_for(&self, guarded: &MatchSet<'_>, earlier: &[&MatchSet<'_>]) -> bool {
+        let is_harmless = |freed: &MatchSet<'_>| {
+            freed.common_path(guarded) == PathSearch::Missing
+                || earlier.iter().any(|route| route.covers_common_part(&[freed, guarded]))
+        };
+        self.requests.covers(guarded) && self.exceptions.iter().all(is_harmless)
     }
 
     fn flaw_of_exception(&self, exception: usize) -> Option<RuleFlaw> {

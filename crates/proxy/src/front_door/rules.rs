@@ -5,8 +5,6 @@ use std::collections::BTreeSet;
 
 use http::HeaderName;
 use ipnet::IpNet;
-use ringway_http::client::Client;
-use ringway_http::tls::ClientCertificate;
 use ringway_route::Reason;
 
 use super::access::{AccessControl, Applicant, Refusal};
@@ -47,19 +45,10 @@ impl AccessRule {
 
     /// What the rule holds against a client, if it applies.
     fn objection(&self, applicant: &Applicant<'_>) -> Option<Reason> {
-        if applicant.client.is_some_and(|client| !self.admits(client)) {
+        if !applicant.address.passes(self.allow.as_slice(), &self.deny) {
             return Some(Reason::AddressDenied);
         }
-        let has_certificate = || applicant.sender.extensions.get::<ClientCertificate>().is_some();
-        (self.requires_certificate && !has_certificate()).then_some(Reason::CertificateRequired)
-    }
-
-    /// An unknown client passes no `allow`.
-    fn admits(&self, client: &Client) -> bool {
-        let has_client =
-            |networks: &[IpNet]| networks.iter().any(|network| network.contains(&client.address));
-        !has_client(&self.deny)
-            && self.allow.as_ref().is_none_or(|allow| client.is_known && has_client(allow))
+        (self.requires_certificate && !applicant.has_certificate).then_some(Reason::CertificateRequired)
     }
 
     /// One of `paths` to which the rule applies.

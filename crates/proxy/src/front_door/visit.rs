@@ -8,13 +8,14 @@ use ringway_http::client::Client;
 use ringway_http::clock;
 use ringway_http::edge::ConnectionInfo;
 use ringway_http::http1::unparsed_head::FieldLines;
+use ringway_http::tls::ClientCertificate;
 use ringway_route::Reason;
 
-use super::access::{AccessControl, Applicant, Refusal};
+use super::access::{AccessControl, Applicant, ClientAddress, Refusal};
 use super::cors::{CorsRequest, is_preflight};
 use super::headers::{self, HeaderChange};
 use super::rate_limit::{self, Quota};
-use super::readings::{self, Reading};
+use super::readings::{self, HeaderPrecedence, Reading};
 use super::variables::Variables;
 use super::{FixedAnswer, FrontDoor, rules};
 use crate::exchange::RequestFacts;
@@ -35,6 +36,8 @@ pub(crate) struct Visit {
     quotas: Vec<Quota>,
     /// The request headers that the routes of other readings guard, with the values that these give them.
     guarded_headers: Vec<(HeaderName, Vec<HeaderValue>)>,
+    /// Those of them that the changes of the request's own route must leave alone.
+    overruled_headers: Vec<HeaderName>,
     pub(crate) body_bytes_max: Option<u64>,
     /// A key is in the body, which has not been read. The request returns with it.
     awaits_body: bool,
@@ -80,7 +83,10 @@ pub(crate) fn admit(
     facts: &mut RequestFacts,
 ) -> Result<Passage, Reason> {
     let access = &*core.access;
-    let applicant = &Applicant { head, sender, client: Some(client), route: facts.route, key };
+    let certificate = sender.extensions.get::<ClientCertificate>();
+    let address = ClientAddress::Of(client);
+    let applicant =
+        &Applicant { head, sender, address, has_certificate: certificate.is_some(), route: facts.route, key };
     let readings = other_readings(access, applicant);
     let guards = guards_of(access, applicant, readings.as_deref().unwrap_or_default());
     if guards.is_empty() {
@@ -91,7 +97,7 @@ pub(crate) fn admit(
         !it.door.rate_limits.is_empty() && it.reading.is_some_and(|it| it.reached.awaits_body)
     };
     visit.awaits_body = key.is_none() || guards.iter().any(counts_by_body);
-    visit.variables.certificate = sender.extensions.get().cloned();
+    visit.variables.certificate = certificate.cloned();
     visit.variables.request_id =
         facts.request_id.as_ref().map(|id| id.as_bytes().to_vec()).unwrap_or_default();
     let decision = match &readings {
@@ -222,7 +228,7 @@ impl Visit {
         }
         rules::check(access, applicant)?;
         for Guards { door, reading, .. } in guards {
-            let reason = if applicant.client.is_some_and(|client| !door.admits_client(client)) {
+            let reason = if !applicant.address.passes(&door.allow, &door.deny) {
                 Reason::AddressDenied
             } else if reading.is_some_and(|reading| reading.reached.lacks_certificate) {
                 Reason::CertificateRequired
@@ -330,12 +336,19 @@ impl Visit {
                     .map(|(_, values)| values.clone());
                 match (self.values(own_changes, name, None).or(known), values) {
                     (None, values) => self.guarded_headers.push((name.clone(), values.unwrap_or_default())),
+                    (Some(_), Some(values)) if reading.precedence == HeaderPrecedence::Reading => {
+                        self.guarded_headers.retain(|(known, _)| known != name);
+                        self.guarded_headers.push((name.clone(), values));
+                        self.overruled_headers.push(name.clone());
+                    }
                     (Some(known), Some(values))
-                        if !reading.is_within && decoded(&known) != decoded(&values) =>
+                        if reading.precedence == HeaderPrecedence::Neither
+                            && decoded(&known) != decoded(&values) =>
                     {
-                        let cause =
-                            format!("the routes of two readings of the path give `{name}` different values");
-                        return Err(Refusal { cause: cause.into(), ..Reason::MalformedRequest.into() });
+                        let cause = format!(
+                            "servers read this path in two ways, whose routes set `{name}` differently; send the plain path"
+                        );
+                        return Err(Refusal::public(Reason::MalformedRequest, cause));
                     }
                     // The client's values go, also if the own route only adds to the header.
                     _ => self.guarded_headers.push((name.clone(), Vec::new())),
@@ -424,7 +437,9 @@ impl Visit {
             // A map that is full takes no more fields.
             values.iter().for_each(|value| _ = headers.try_append(name, value.clone()));
         }
-        changes.iter().for_each(|change| change.apply(headers, &self.variables));
+        for change in changes.iter().filter(|it| !self.overruled_headers.contains(it.name())) {
+            change.apply(headers, &self.variables);
+        }
         let may_exceed = |max: &u64| body.size_hint().exact().is_none_or(|length| length > *max);
         if let Some(max) = self.body_bytes_max.filter(may_exceed) {
             *body =

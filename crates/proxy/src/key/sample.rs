@@ -8,7 +8,7 @@ use http::{Extensions, Uri};
 use ringway_http::client::Client;
 
 use super::{JsonBody, KeyLookup, RoutingHead, RoutingKey, Sender, Unroutable, routing_key_from};
-use crate::front_door::{AccessControl, Applicant, FrontDoor, behind_rewrite, own_response};
+use crate::front_door::{AccessControl, Applicant, ClientAddress, FrontDoor, behind_rewrite, own_response};
 use crate::key_body::may_be_json;
 use crate::options::{KeySource, RoutingOptions};
 
@@ -25,11 +25,29 @@ pub struct RoutedSample<'r> {
     pub guarded_by: Vec<Arc<FrontDoor>>,
 }
 
-/// A response that the front door makes, so that no backend gets the request.
+/// What is known about the client of a sample.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct SampleClient {
+    /// Its address, if the sample names one.
+    pub address: Option<Client>,
+    /// Whether it has a certificate that the listener accepts.
+    pub has_certificate: bool,
+}
+
+/// The result of [`RoutingOptions::judge_sample`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OwnResponse {
+pub struct SampleVerdict {
     /// The position of the request's route, if it has one.
     pub route: Option<usize>,
+    /// Set if no backend gets the request. A client without an address is taken to pass `allow` and `deny`.
+    pub own_response: Option<OwnResponse>,
+    /// For a client without an address: the response if it does not pass them.
+    pub for_some_addresses: Option<OwnResponse>,
+}
+
+/// A response that the front door makes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OwnResponse {
     /// The status.
     pub status: u16,
     /// The rule or guard that decides, as a sentence.
@@ -63,26 +81,38 @@ impl RoutingOptions {
         })
     }
 
-    /// Applies the rules and guards to a request without a certificate, as a worker does. Rate limits do not count it.
-    /// Addresses are not judged if there is no `client`.
+    /// Applies the rules and guards to a request, as a worker does. Rate limits do not count it.
     #[must_use]
     pub fn judge_sample(
         &self,
         (head, body): (RoutingHead<'_>, Bytes),
-        client: Option<&Client>,
+        client: SampleClient,
         port: u16,
-    ) -> Option<OwnResponse> {
+    ) -> SampleVerdict {
         let access = AccessControl::new(Arc::new(self.clone()));
-        let address = &|| client.map(|client| client.address);
+        let address = &|| client.address.map(|client| client.address);
         let sender = &Sender { address, port, extensions: &extensions_of(head, body) };
         let found = routing_key_from((&self.routes, &access.conditions), head, sender);
         let (route, key) = match &found {
-            Ok(found) => (Some(found.route), found.hashed()),
-            Err((_, route)) => (*route, &[][..]),
+            Ok(found) => (Some(found.route), Some(found.hashed())),
+            Err((_, route)) => (*route, Some(&[][..])),
         };
-        let (status, cause) =
-            own_response(&access, &Applicant { head, sender, client, route, key: Some(key) })?;
-        Some(OwnResponse { route, status, cause })
+        let judge = |address: ClientAddress<'_>| {
+            let applicant =
+                Applicant { head, sender, address, has_certificate: client.has_certificate, route, key };
+            own_response(&access, &applicant).map(|(status, cause)| OwnResponse { status, cause })
+        };
+        if let Some(known) = &client.address {
+            return SampleVerdict {
+                route,
+                own_response: judge(ClientAddress::Of(known)),
+                for_some_addresses: None,
+            };
+        }
+        let own_response = judge(ClientAddress::PassingEveryList);
+        let for_some_addresses =
+            judge(ClientAddress::PassingNoList).filter(|it| Some(it) != own_response.as_ref());
+        SampleVerdict { route, own_response, for_some_addresses }
     }
 }
 

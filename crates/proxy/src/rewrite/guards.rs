@@ -357,8 +357,7 @@ impl GuardedRoute {
         match (&self.rewrite, &self.path) {
             _ if stem.is_empty() => true,
             (Some(own), _) => own.prefix.bytes().zip(stem.bytes()).all(|(a, b)| a.eq_ignore_ascii_case(&b)),
-            (None, Some(path)) if rewrite.parts.is_empty() => path.matches(&rewrite.prefix),
-            (None, Some(path)) => path.may_begin_with(&rewrite.prefix) || path.matches(stem),
+            (None, Some(path)) => rewrite.may_lead_to(path) || path.matches(stem),
             (None, None) => true,
         }
     }

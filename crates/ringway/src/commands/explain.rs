@@ -66,6 +66,9 @@ async fn pasted_request(args: &ExplainArgs, text: &str) -> Result<ExitCode, Fail
             .iter()
             .map(|pool| format!("backup     {pool}, if no backend of the route can be reached\n")),
     );
+    if let Some(cause) = &result.for_some_addresses {
+        _ = writeln!(out, "guarded    for some addresses, {cause}; `--from ADDRESS` tries one");
+    }
     match (result.own_status, &result.key_from, &result.explanation) {
         (Some(status), ..) => {
             _ = writeln!(out, "response   {status}, by the proxy itself");
@@ -83,6 +86,7 @@ async fn pasted_request(args: &ExplainArgs, text: &str) -> Result<ExitCode, Fail
 /// The pasted request, with what the flags add.
 fn sample(args: &ExplainArgs, text: &str) -> anyhow::Result<SampleRequest> {
     let mut request = SampleRequest { client: args.from, ..pasted::parse(text)? };
+    request.certificate |= args.with_certificate;
     for header in &args.header {
         let (name, value) = header.split_once(':').context("`--header` takes `Name: value`")?;
         request.headers.retain(|(own, _)| !(own == "host" && name.eq_ignore_ascii_case(own)));

@@ -7,11 +7,10 @@ use ringway_admin::api::SampleRequest;
 /// Characters that browsers decode when they show a URL, but encode in the request.
 const NOT_IN_TARGETS: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
 /// Short options of `curl` that are followed by a value.
-const CURL_SHORT_VALUES: &str = "AFHTXbdemou";
+const CURL_SHORT_VALUES: &str = "AEFHTXbdemou";
 /// Long options of `curl` whose value must be skipped, because it says nothing about the route or the key.
-const CURL_LONG_VALUES: [&str; 13] = [
+const CURL_LONG_VALUES: [&str; 12] = [
     "--cacert",
-    "--cert",
     "--connect-timeout",
     "--connect-to",
     "--key",
@@ -150,6 +149,10 @@ fn parse_curl(text: &str) -> anyhow::Result<SampleRequest> {
                 request.body = Some(value()?);
                 method = method.or(Some("POST".to_owned()));
             }
+            "-E" | "--cert" => {
+                value()?;
+                request.certificate = true;
+            }
             "--url" => url = Some(value()?),
             "-A" | "--user-agent" => request.headers.push(("user-agent".to_owned(), value()?)),
             "-e" | "--referer" => request.headers.push(("referer".to_owned(), value()?)),
@@ -171,7 +174,7 @@ fn short_option(word: &str) -> Option<(&str, &str)> {
     let letters = word.strip_prefix('-').filter(|letters| !letters.starts_with('-'))?;
     let at = letters.find(|letter| letter == 'I' || CURL_SHORT_VALUES.contains(letter))?;
     let (letter, attached) = letters[at..].split_at(1);
-    let option = ["-A", "-F", "-H", "-I", "-T", "-X", "-b", "-d", "-e", "-m", "-o", "-u"];
+    let option = ["-A", "-E", "-F", "-H", "-I", "-T", "-X", "-b", "-d", "-e", "-m", "-o", "-u"];
     option.into_iter().find(|option| option.ends_with(letter)).map(|option| (option, attached))
 }
 

@@ -6,6 +6,7 @@
 mod renewal;
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, SystemTime};
@@ -13,8 +14,9 @@ use std::time::{Duration, SystemTime};
 use ringway_admin::{AdminSources, CertificateDates};
 use ringway_proxy::TlsRenewer;
 use ringway_proxy::metrics::{Metric, Metrics, RegisterError, Series};
-use ringway_proxy::tls::{ClientAuthNotice, LoadedFiles};
+use ringway_proxy::tls::{ClientAuth, ClientAuthNotice, ClientAuthOptions, LoadedFiles};
 use ringway_reason::finding::{Code, Finding, Subject};
+use serde::{Deserialize, Serialize};
 
 use self::renewal::Renewal;
 use super::reload_counts::ReloadCounts;
@@ -37,6 +39,13 @@ const RELOADS: [&str; 2] = [
     "tls_reloads_total",
     "Reloads of certificates and keys, by outcome. After a failure the old ones stay in use.",
 ];
+
+/// `ca` and `crl` of `edge.client_tls`.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClientFiles {
+    ca: PathBuf,
+    crl: Option<PathBuf>,
+}
 
 /// The certificates of a proxy or a storage node.
 pub(super) struct Certificates {
@@ -71,6 +80,29 @@ impl Certificates {
     /// Whether the data listener speaks TLS.
     pub(super) fn has_listener(&self) -> bool {
         self.renewer.in_use().iter().any(|files| matches!(files, LoadedFiles::Pair(_)))
+    }
+
+    /// The files by which clients are judged, if they are asked for certificates.
+    pub(super) fn client_files(&self) -> Option<ClientFiles> {
+        let ClientAuthOptions { ca, crl, .. } = self.client_auth()?.options().clone();
+        Some(ClientFiles { ca, crl })
+    }
+
+    /// Judges the open connections by the files of a successor, and follows those files. Reads them in a thread.
+    pub(super) fn adopt_client_files(self: &Arc<Self>, ClientFiles { ca, crl }: ClientFiles) {
+        let Some(old) = self.client_auth() else { return };
+        let this = Arc::clone(self);
+        tokio::task::spawn_blocking(move || {
+            match ClientAuth::load(&ClientAuthOptions { ca, crl, ..*old.options() }) {
+                Ok(new) => this.renewer.renew(&LoadedFiles::Clients(old), &LoadedFiles::Clients(new)),
+                Err(error) => tracing::error!(%error, "the old process keeps its files of `edge.client_tls`"),
+            }
+        });
+    }
+
+    /// All listeners have the same files.
+    fn client_auth(&self) -> Option<Arc<ClientAuth>> {
+        self.renewer.in_use().iter().find_map(LoadedFiles::client_auth).cloned()
     }
 
     /// Call this after a reload of the configuration file, which has read all files again.
@@ -149,9 +181,7 @@ impl Certificates {
     }
 
     fn findings_of_client_auth(&self) -> Vec<Finding> {
-        // All listeners have the same files.
-        let in_use = self.renewer.in_use();
-        let Some(auth) = in_use.iter().find_map(LoadedFiles::client_auth) else { return Vec::new() };
+        let Some(auth) = self.client_auth() else { return Vec::new() };
         let finding = |ClientAuthNotice { setting, file, problem, consequence, remedy }| {
             let fault =
                 format!("`edge.client_tls.{setting}`, {}: {problem}, so {consequence}", file.display());

@@ -51,7 +51,7 @@ pub(crate) struct RunningProxy {
     drain_time: Duration,
     restart_drain_time: Duration,
     proxy: Proxy,
-    certificates: Arc<Certificates>,
+    pub(super) certificates: Arc<Certificates>,
     cluster: FollowedCluster,
     /// The proxy's member in a group of companions.
     group: Option<Member>,
@@ -95,6 +95,7 @@ pub(crate) async fn start(
     let admin = Admin::bind(listen.admin, &admin).await?;
     // Before it joins the cluster, which would otherwise remember a member that never served a request.
     proxy.edge.listen = listen.data;
+    let health_path = proxy.edge.health_path.clone();
     check_addresses(&proxy.edge.addresses(), proxy.edge.purpose).context("the data listener")?;
     for (name, redis) in pools.iter().filter_map(|(name, pool)| Some((name, pool.redis.as_ref()?))) {
         check_addresses(&redis.addresses(), "Redis").with_context(|| format!("the pool `{name}`"))?;
@@ -202,6 +203,7 @@ pub(crate) async fn start(
     let routing = Arc::new(move || routing.routing());
     let mut sources = AdminSources::new(id.to_string(), events, routing);
     sources.ramp = Some(reloader.ramp());
+    sources.health_path = health_path;
     let parts = ReloadableParts {
         proxy: reloader.clone(),
         backends: cluster.reloader(),

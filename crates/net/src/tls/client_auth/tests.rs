@@ -128,6 +128,13 @@ fn two_authorities_with_one_name_each_have_their_own_list() {
 }
 
 #[test]
+fn revoked_client_is_called_revoked_although_the_root_has_no_list() {
+    let chain = chain(None);
+    let auth = load(&[chain[1].pem(), chain[2].pem()], &[list(&chain[2], [4])]).unwrap();
+    assert_eq!(auth.verify(&[3, 2].map(|at| chain[at].der().clone()), year(2030)), Err(Distrust::Revoked));
+}
+
+#[test]
 fn list_for_a_part_of_the_clients_admits_no_others() {
     let authority = root("root");
     let point = |url: &str| CrlDistributionPoint { uris: vec![url.to_owned()] };

@@ -82,7 +82,11 @@ impl ClientAuth {
         let judge_path = |path: &VerifiedPath<'_>| {
             let result = self.judge_path(path, now);
             let for_webpki = if result.is_ok() { Ok(()) } else { Err(webpki::Error::UnknownIssuer) };
-            last_result.set(Some(result));
+            last_result.set(match (last_result.take(), result) {
+                // A longer path may lack a list, after a shorter one has found the certificate revoked.
+                (Some(Err(earlier)), Err(Distrust::NoList(_))) => Some(Err(earlier)),
+                (_, result) => Some(result),
+            });
             for_webpki
         };
         let time = UnixTime::since_unix_epoch(now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default());

@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncWriteExt as _, Interest};
 
 use super::baseline::Baseline;
+use crate::process::certificates::ClientFiles;
 use crate::process::tables::InheritedRows;
 
 /// This environment variable says that the standard input is the channel.
@@ -34,12 +35,23 @@ pub(super) enum Report {
     Started(i32),
     /// The new process asks for the sockets.
     Hello,
-    /// The new process accepts connections. `member` is its id, if it gossips.
-    Accepting { process: RestartView, member: Option<String> },
+    /// The new process accepts connections.
+    Accepting(Takeover),
     /// Why the new process does not start.
     Failed(String),
     /// From the launcher: the exit status of the new process.
     Ended(String),
+}
+
+/// What the old process learns from a new one that serves.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Takeover {
+    pub(crate) process: RestartView,
+    /// Its id, if it gossips.
+    pub(crate) member: Option<String>,
+    /// The files by which it judges the certificates of clients.
+    #[serde(default)]
+    pub(crate) client_files: Option<ClientFiles>,
 }
 
 /// What a new process learns from the old one.

@@ -161,12 +161,19 @@ async fn replace(successor: &mut Option<Successor>, proxy: &RunningProxy) -> any
     proxy.restarts.old_processes.check_room()?;
     let successor = successor.insert(Successor::start()?);
     let accepting = timeout(START_TIME_MAX, successor.until_accepting(proxy)).await;
-    let (view, member) = accepting.map_err(|_| {
+    let channel::Takeover { process: view, member, client_files } = accepting.map_err(|_| {
         anyhow!("the new process did not take over within {START_TIME_MAX:?}, and was ended")
     })??;
     handover::set_role(Role::Replaced);
     successor.detach();
     service_manager::hand_over(view.pid);
+    if let Some(files) = client_files
+        && proxy.certificates.client_files().is_some_and(|own| own != files)
+    {
+        proxy.certificates.adopt_client_files(files);
+        // No message reaches the earlier processes, so they would trust their clients by the old files.
+        proxy.restarts.old_processes.stop_all();
+    }
     proxy.hand_over(member.as_deref()).await;
     Ok(view)
 }

@@ -7,7 +7,7 @@ use ringway_admin::{RestartView, VERSION};
 use ringway_proxy::edge::handover::{self, Role};
 use tokio::io::AsyncReadExt as _;
 
-use super::channel::{self, Inheritance, Report};
+use super::channel::{self, Inheritance, Report, Takeover};
 use crate::exit::Failure;
 use crate::process::proxy::RunningProxy;
 
@@ -41,7 +41,8 @@ pub(crate) async fn take_over(proxy: &RunningProxy) {
     }
     let process = RestartView { pid: std::process::id(), version: VERSION.to_owned() };
     let released = async {
-        Report::Accepting { process, member: proxy.member_id() }.send()?;
+        let client_files = proxy.certificates.client_files();
+        Report::Accepting(Takeover { process, member: proxy.member_id(), client_files }).send()?;
         let channel = channel::of_stdin()?;
         channel.set_nonblocking(true)?;
         tokio::net::UnixStream::from_std(channel)?.read_u8().await

@@ -11,14 +11,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::Args;
-use ringway_admin::RestartView;
 use ringway_proxy::edge::handover;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-use super::channel::{self, Report};
+use super::channel::{self, Report, Takeover};
 use super::old_processes;
 use crate::exit::Failure;
 use crate::process::proxy::RunningProxy;
@@ -63,10 +62,7 @@ impl Successor {
     }
 
     /// Sends the sockets, and waits for [`Report::Accepting`].
-    pub(super) async fn until_accepting(
-        &mut self,
-        proxy: &RunningProxy,
-    ) -> anyhow::Result<(RestartView, Option<String>)> {
+    pub(super) async fn until_accepting(&mut self, proxy: &RunningProxy) -> anyhow::Result<Takeover> {
         let mut hint = " before it asked for the sockets; a release before 0.3.0 needs a stop and a start";
         loop {
             match self.next_report().await {
@@ -75,7 +71,7 @@ impl Successor {
                     hint = "; see the log";
                     self.send_inheritance(proxy).await.context("the new process did not take the sockets")?;
                 }
-                Report::Accepting { process, member } => return Ok((process, member)),
+                Report::Accepting(takeover) => return Ok(takeover),
                 Report::Failed(cause) => bail!(cause),
                 Report::Ended(status) => bail!("the new process has ended ({status}){hint}"),
             }
@@ -105,7 +101,7 @@ impl Successor {
                 let mut is_sent = false;
                 while !self.has_ended {
                     is_sent = is_sent || self.pid.is_some_and(|pid| kill_process(pid, signal).is_ok());
-                    if matches!(self.next_report().await, Report::Accepting { .. }) && is_sent {
+                    if matches!(self.next_report().await, Report::Accepting(_)) && is_sent {
                         // The process has accepted clients just before SIGTERM, and ends after their requests.
                         self.has_ended = true;
                     }
