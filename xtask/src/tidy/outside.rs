@@ -1,4 +1,4 @@
-//! Checks the packages from outside the workspace: their licences, their source, and that each has one version only.
+//! Checks the packages from outside the workspace: their licences, their source, and that few have two versions.
 //!
 //! `cargo deny` knows more rules, but compiling it takes longer than all other lints together.
 //! `cargo xtask long advisories` uses it to look for known vulnerabilities.
@@ -22,6 +22,9 @@ const BANNED: [(&str, &str); 4] = [
     ("openssl-sys", ONE_CRYPTOGRAPHY),
     ("ring", ONE_CRYPTOGRAPHY),
 ];
+
+/// Packages that may be built in two versions. The macros of x509-parser need the older `syn`.
+const BUILT_TWICE: [&str; 1] = ["syn"];
 
 /// The only source of packages, as the lock file names it.
 const REGISTRY: &str = "registry+https://github.com/rust-lang/crates.io-index";
@@ -81,9 +84,10 @@ fn duplicates(tree: &str) -> Vec<String> {
     for (name, version, _) in packages(tree) {
         versions.entry(name).or_default().insert(version);
     }
-    let duplicates = versions.into_iter().filter(|(_, versions)| versions.len() > 1);
+    let versions_max = |name| if BUILT_TWICE.contains(name) { 2 } else { 1 };
+    let duplicates = versions.iter().filter(|(name, versions)| versions.len() > versions_max(*name));
     let words = duplicates.map(|(name, versions)| {
-        let versions = versions.into_iter().collect::<Vec<_>>().join(" and ");
+        let versions = versions.iter().copied().collect::<Vec<_>>().join(" and ");
         format!("{name} is built in two versions, {versions}")
     });
     words.collect()

@@ -71,24 +71,15 @@ pub(super) fn others(
         let is_within =
             options.matching.path.as_ref().is_none_or(|it| read.stays_within(it, head.uri.path()));
         for (method, uri) in request_lines(head, &read.path, options)? {
-            let mut all_reached =
-                routes_of(access, RoutingHead { method: &method, uri: &uri, ..head }, sender)?.into_iter();
-            let first = all_reached.next();
-            if origin.is_left_by_dots(&read, is_within, &method, first.as_ref()) {
+            let all_reached = routes_of(access, RoutingHead { method: &method, uri: &uri, ..head }, sender)?;
+            if origin.is_left_by_dots(&read, is_within, &method, all_reached.first()) {
                 return Err(Reason::NoRoute);
             }
-            let is_only_other_method = method != head.method && uri.path() == head.uri.path();
-            let first = first.and_then(|reached| origin.first_route(reached, &read, is_within));
-            let first = first.map(|(reached, precedence)| match precedence {
-                HeaderPrecedence::Neither if is_only_other_method => (reached, HeaderPrecedence::Reading),
-                _ => (reached, precedence),
-            });
-            // The client of a preflight has shown no value that fits.
-            let is_guard = |route| !access.stands_for_no_route(route) && !access.has_page_or_redirect(route);
-            let later = all_reached.filter(|it| is_preflight(head) || is_guard(it.route));
-            for (reached, precedence) in
-                first.into_iter().chain(later.map(|it| (it, HeaderPrecedence::OwnRoute)))
-            {
+            let has_other_method = method != head.method && uri.path() == head.uri.path();
+            for (reached, mut precedence) in origin.guarding_routes(all_reached, &read, is_within) {
+                if has_other_method && precedence == HeaderPrecedence::Neither {
+                    precedence = HeaderPrecedence::Reading;
+                }
                 let is_same =
                     |it: &Reading| it.door.is_none() && it.reached.route == reached.route && it.uri == uri;
                 if !readings.iter().any(is_same) {
@@ -143,6 +134,28 @@ impl Origin<'_> {
         let has_left = !is_within || (method == self.head.method && route.is_some_and(|route| route < own));
         let has_other_key = reached.map_or(&[][..], |reached| &reached.key) != self.own_key;
         (has_left && !is_open) || (access.policies[own].pool_by_key.is_some() && has_other_key)
+    }
+
+    /// Those of the routes that a reading reaches whose guards apply, each with its precedence.
+    fn guarding_routes(
+        &self,
+        all_reached: Vec<ReachedRoute>,
+        read: &ReadPath,
+        is_within: bool,
+    ) -> Vec<(ReachedRoute, HeaderPrecedence)> {
+        let Self { access, head, .. } = *self;
+        let mut all_reached = all_reached.into_iter();
+        let mut guarding =
+            Vec::from_iter(all_reached.next().and_then(|it| self.first_route(it, read, is_within)));
+        for later in all_reached {
+            let is_guard =
+                !access.stands_for_no_route(later.route) && !access.has_page_or_redirect(later.route);
+            // The client of a preflight has shown no value that fits, so it gets any answer.
+            if is_guard || is_preflight(head) {
+                guarding.push((later, HeaderPrecedence::OwnRoute));
+            }
+        }
+        guarding
     }
 
     /// The route that a reading takes, with its precedence. `None` if that route adds no guard.

@@ -140,9 +140,9 @@ fn list_for_a_part_of_the_clients_admits_no_others() {
     let point = |url: &str| CrlDistributionPoint { uris: vec![url.to_owned()] };
     let mut part = list_params([]);
     part.issuing_distribution_point =
-        Some(CrlIssuingDistributionPoint { distribution_point: point("http://ca.test/1"), scope: None });
+        Some(CrlIssuingDistributionPoint { distribution_point: point("ldap://ca.test/1"), scope: None });
     let auth = load(&[authority.pem()], &[part.signed_by(&authority).unwrap().pem().unwrap()]).unwrap();
-    let is_admitted = ["http://ca.test/1", "http://ca.test/2"].map(|url| {
+    let is_admitted = ["ldap://ca.test/1", "ldap://ca.test/2"].map(|url| {
         let mut params = params("client", 7, IsCa::ExplicitNoCa);
         params.crl_distribution_points = vec![point(url)];
         auth.verify(&[issue(params, Some(&authority)).der().clone()], year(2030)).is_ok()
