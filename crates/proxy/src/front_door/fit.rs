@@ -80,7 +80,8 @@ impl RequestMatch {
     }
 
     fn fit_of_method(&self, sent: &Method) -> Fit {
-        let (single, list) = (&self.matching.method, &self.conditions.methods);
+        let single = &self.matching.method;
+        let list = &self.conditions.methods;
         let has = |method: &Method| {
             single.as_ref().is_none_or(|own| own == method) && (list.is_empty() || list.contains(method))
         };

@@ -117,7 +117,8 @@ fn first_overlap(routes: &[ComparedRoute<'_>], guard: usize) -> Option<GuardOver
 
 /// If the route `earlier` passes a guard of the route `guard` by accident: the guard's name, and a path of both.
 fn passes(routes: &[ComparedRoute<'_>], earlier: usize, guard: usize) -> Option<(&'static str, PathSearch)> {
-    let (route, guarded) = (&routes[earlier], &routes[guard]);
+    let route = &routes[earlier];
+    let guarded = &routes[guard];
     // No backend gets the requests of a route with an answer.
     if route.own_door.answer.is_some() {
         return None;
@@ -163,7 +164,8 @@ impl<'o> ComparedRoute<'o> {
 
     /// The name of a guard that this route has, and the other one lacks.
     fn setting_missing_in(&self, other: &Self) -> Option<&'static str> {
-        let (own, others) = (&self.own_door, &other.whole_door);
+        let own = &self.own_door;
+        let others = &other.whole_door;
         if let Some(part) = self.missing_rule.as_ref().and_then(|rule| other.lacked_part_of(rule)) {
             return Some(if own.answer.is_some() { "`answer`" } else { part });
         }

@@ -123,7 +123,8 @@ mod tests {
         ) {
             let [own_set, other_set] = [&one, &other].map(|it| PathSet::new(Some(it)));
             let as_pattern = own_set.entries[0].pattern().unwrap();
-            let (common, is_cover) = (own_set.common_path(&other_set), own_set.covers(&other_set));
+            let common = own_set.common_path(&other_set);
+            let is_cover = own_set.covers(&other_set);
             if let PathSearch::Found(path) = &common {
                 prop_assert!(one.matches(path) && other.matches(path), "{path}");
             }
