@@ -23,11 +23,15 @@ pub(crate) fn run() -> Result<ExitCode> {
     report.step("tidy", tidy::run);
     report.step("python", python);
     report.step("test", || test::run_tier(Tier::Quick, &mut tally));
-    report.step("slow tests", || test::run_tier(Tier::Slow, &mut tally));
-    report.step("sweep", || sim::sweep(&[]));
+    std::thread::scope(|scope| {
+        // Many slow tests wait for timers, and some crates keep only one core busy.
+        scope.spawn(instructions::build_in_idle_time);
+        report.step("slow tests", || test::run_tier(Tier::Slow, &mut tally));
+        report.step("sweep", || sim::sweep(&[]));
+        report.step("clippy", clippy);
+        report.step("rustdoc", rustdoc);
+    });
     report.step("instructions", || instructions::run(&[]));
-    report.step("clippy", clippy);
-    report.step("rustdoc", rustdoc);
     report.print();
     tally.print();
     let all_passed = report.steps.iter().all(|(_, _, error)| error.is_none());

@@ -57,8 +57,11 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
     }
     tools::install_missing(&[tools::VALGRIND])?;
     crate::redis::install_server()?;
-    let (of_http, of_redis) =
-        (build_example("ringway-proxy", EXAMPLE)?, build_example("ringway-redis", REDIS_EXAMPLE)?);
+    for arguments in builds()? {
+        check("cargo", &Vec::from_iter(arguments.iter().map(String::as_str)))?;
+    }
+    let of_http = path_of(EXAMPLE);
+    let of_redis = path_of(REDIS_EXAMPLE);
     let mut counted = BTreeMap::new();
     // Each run of callgrind uses one core, so two cases run at the same time.
     for pair in CASES.chunks(2).chain([&REDIS_CASES[..]]) {
@@ -92,18 +95,38 @@ pub(crate) fn build() -> Result<PathBuf> {
         "cargo",
         &["build", "--locked", "--profile", RELEASE, "-p", "ringway-proxy", "--example", EXAMPLE],
     )?;
-    Ok(target_dir().join(RELEASE).join("examples").join(EXAMPLE))
+    Ok(path_of(EXAMPLE))
 }
 
-fn build_example(package: &str, example: &str) -> Result<PathBuf> {
-    let build = ["rustc", "--locked", "--profile", RELEASE, "--package", package, "--example", example];
-    // The example gets the program's order of code. Cargo notices a changed script only by its changed argument.
+/// Builds the examples with CPU time that other programs leave, and prints nothing. [`run()`] then finds them built, or
+/// shows their errors.
+pub(crate) fn build_in_idle_time() {
+    for arguments in builds().unwrap_or_default() {
+        let arguments = Vec::from_iter(arguments.iter().map(String::as_str));
+        run::succeeds("nice", &[&["-n", "19", "cargo"], &arguments[..]].concat());
+    }
+}
+
+/// The arguments of cargo for each example.
+fn builds() -> Result<[Vec<String>; 2]> {
+    // The example for HTTP gets the program's order of code. Cargo notices a changed script only by its changed argument.
     let script = fs::read(root().join(LINKER_SCRIPT)).context(LINKER_SCRIPT)?;
     let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(&script);
     let copy = target_dir().join(format!("request-path-{hash:x}.ld"));
     fs::write(&copy, script).with_context(|| copy.display().to_string())?;
-    check("cargo", &[&build[..], &["--", &format!("-Clink-arg=-T{}", copy.display())]].concat())?;
-    Ok(target_dir().join(RELEASE).join("examples").join(example))
+    let link = format!("-Clink-arg=-T{}", copy.display());
+    let of_http = ["--example", EXAMPLE, "--", &link];
+    let of_redis = ["--package", "ringway-redis", "--example", REDIS_EXAMPLE];
+    // With the proxy's package in both, the shared crates have the same features, and are compiled once.
+    let shared = ["--locked", "--profile", RELEASE, "--package", "ringway-proxy"];
+    let arguments = |command: &str, own: &[&str]| {
+        [&[command], &shared[..], own].concat().into_iter().map(str::to_owned).collect()
+    };
+    Ok([arguments("build", &of_redis), arguments("rustc", &of_http)])
+}
+
+fn path_of(example: &str) -> PathBuf {
+    target_dir().join(RELEASE).join("examples").join(example)
 }
 
 /// Counts the worker's instructions per request of a case. `more` are further arguments of the example. Fails if a

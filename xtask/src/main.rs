@@ -46,7 +46,7 @@ use std::process::ExitCode;
 const USAGE: &str = "\
 cargo xtask COMMAND
   test              install the tests' tools, and run the quick tests; --all adds the slow ones
-  ci                run every check of CI: tidy, python, all tests, sweep, instructions, clippy, rustdoc
+  ci                run every check of CI: tidy, python, all tests, sweep, clippy, rustdoc, instructions
   docs              write config/reference-*.yaml and the generated pages of docs/reference/
   dist              build the program that ships: target/dist/ringway
   deb               build the Debian package
