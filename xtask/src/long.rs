@@ -214,7 +214,7 @@ fn placement() -> Result<()> {
 /// Removes each rule of the ownership protocol in turn, and prints which schedule of the simulator detects that.
 /// CI runs the same test in its own build, and does not print this.
 fn mutants() -> Result<()> {
-    run_tests(RELEASE, &["ringway-sim", "--lib"], &["mutants::", "--nocapture"], &[])
+    run_tests(RELEASE, &["ringway-sim", "--lib"], &["mutants::", "--include-ignored", "--nocapture"], &[])
 }
 
 /// Runs the end-to-end test of the word list with every word. CI takes every 50th.

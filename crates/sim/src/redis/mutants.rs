@@ -24,16 +24,19 @@ const RARE_FAILURES: [(RedisMutant, u64); 6] = [
 ];
 
 #[test]
+#[ignore = "takes minutes; `cargo xtask long mutants` runs it"]
 fn each_disabled_redis_rule_is_detected() {
     assert_each_is_detected(None, run, SEEDS);
 }
 
 #[test]
+#[ignore = "takes minutes; `cargo xtask long mutants` runs it"]
 fn each_disabled_safeguard_of_a_redis_move_is_detected() {
     assert_each_is_detected(Some("Move"), run_with_moves, SEEDS_WITH_MOVES);
 }
 
 #[test]
+#[ignore = "takes minutes; `cargo xtask long mutants` runs it"]
 fn each_disabled_rule_of_caches_and_replica_reads_is_detected() {
     assert_each_is_detected(Some("Read"), run_with_readers, SEEDS_WITH_READERS);
 }
