@@ -275,3 +275,11 @@ fn rewriting_route_stays_open_by_an_exception_for_both_its_paths() {
     let site = with_rules(rule, routes).unwrap();
     assert_eq!(["GET /api/x", "GET /v1/x"].map(|line| status(&site, line, &[("host", "a")])), [200, 403]);
 }
+
+#[test]
+fn guard_in_a_route_holds_for_a_parameter_that_ends_at_a_semicolon() {
+    let guarded = "{ match: { query: { action: delete } }, pool: a, allow: [10.0.0.0/8] }";
+    let site = Site::load(&format!("routes: [{guarded}, {{ pool: a }}]")).unwrap();
+    let lines = ["GET /?action=delete;action=view", "GET /?a=1;action=delete", "GET /?a=1;action=view"];
+    assert_eq!(lines.map(|line| status(&site, line, &[])), [403, 403, 200]);
+}

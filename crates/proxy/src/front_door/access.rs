@@ -34,6 +34,8 @@ pub(crate) struct AccessControl {
     pub(super) headers_of_rules: Vec<HeaderName>,
     /// A guard depends on the route or the key of a request.
     pub(super) has_route_guards: bool,
+    /// The choice of a route depends on a parameter of the query.
+    pub(super) has_routes_by_query: bool,
 }
 
 /// A request before the guards.
@@ -119,6 +121,7 @@ impl AccessControl {
             removed_headers: options.removed_headers(),
             headers_of_rules,
             has_route_guards,
+            has_routes_by_query: policies.iter().any(|policy| !policy.conditions.query.is_empty()),
             policies,
             options,
         }

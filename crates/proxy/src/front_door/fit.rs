@@ -147,12 +147,14 @@ fn fit_of_header(
 fn fit_of_parameter(head: RoutingHead<'_>, name: &str, condition: &ValueCondition) -> Result<Fit, Reason> {
     let query = head.uri.query().unwrap_or_default();
     let fit = fit_of_values(condition, parameter_values(query, name))?;
-    if !query.contains(';') {
-        return Ok(fit);
-    }
-    // Perl, and older versions of Go, Python and Rack, also end a parameter at `;`.
-    let at_semicolons = fit_of_values(condition, parameter_values(&query.replace(';', "&"), name))?;
+    let Some(split) = split_at_semicolons(query) else { return Ok(fit) };
+    let at_semicolons = fit_of_values(condition, parameter_values(&split, name))?;
     Ok(fit.or_other_reading(at_semicolons))
+}
+
+/// Perl, and older versions of Go, Python and Rack, also end a parameter at `;`. `None` if the query has none.
+pub(super) fn split_at_semicolons(query: &str) -> Option<String> {
+    query.contains(';').then(|| query.replace(';', "&"))
 }
 
 /// Of a repeated name, some servers take the first value, and others the last one.

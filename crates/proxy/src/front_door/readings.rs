@@ -11,7 +11,7 @@ use ringway_route::Reason;
 use super::FrontDoor;
 use super::access::{AccessControl, Applicant};
 use super::cors::is_preflight;
-use super::fit::{decoded_host, upper_case_method};
+use super::fit::{decoded_host, split_at_semicolons, upper_case_method};
 use super::paths::{self, ReadPath};
 use crate::key::{self, KeySearch, RoutingHead, Sender};
 use crate::matching::{self, Conditions, Routes};
@@ -70,7 +70,7 @@ pub(super) fn others(
     for read in client_paths.iter().flat_map(|path| paths::paths(path)) {
         let is_within =
             options.matching.path.as_ref().is_none_or(|it| read.stays_within(it, head.uri.path()));
-        for (method, uri) in request_lines(head, &read.path, options)? {
+        for (method, uri) in request_lines(access, head, &read.path, options)? {
             let all_reached = routes_of(access, RoutingHead { method: &method, uri: &uri, ..head }, sender)?;
             if origin.is_left_by_dots(&read, is_within, &method, all_reached.first()) {
                 return Err(Reason::NoRoute);
@@ -103,6 +103,7 @@ fn needs_readings(access: &AccessControl, own: usize, head: RoutingHead<'_>) -> 
         || head.method == Method::HEAD
         || upper_case_method(head.method).is_some()
         || decoded_host(head).is_some()
+        || split_query(access, head).is_some()
         || !access.is_certain(own, head)
 }
 
@@ -206,7 +207,7 @@ pub(crate) fn behind_rewrite(
     let mut readings = Vec::new();
     for guard in access.rewrite_guards.behind(own, &access.policies) {
         for path in at_backend.iter().flat_map(|path| guard.client_paths(path)) {
-            for (method, uri) in request_lines(head, &path, &access.options.routes[own])? {
+            for (method, uri) in request_lines(access, head, &path, &access.options.routes[own])? {
                 let head = RoutingHead { method: &method, uri: &uri, ..head };
                 let takes = |route: usize| {
                     matching::first_match(access.routes_in(route..route + 1), head, sender.port).is_ok()
@@ -275,8 +276,17 @@ fn route_of(
     }))
 }
 
-/// The request with another path, in each reading of its method and its host.
+/// The query as a server reads it that also ends a parameter at `;`. `None` if no guard in a route can depend on that.
+fn split_query(access: &AccessControl, head: RoutingHead<'_>) -> Option<String> {
+    if !access.has_route_guards || !access.has_routes_by_query {
+        return None;
+    }
+    split_at_semicolons(head.uri.query()?)
+}
+
+/// The request with another path, in each reading of its method, its host and its query.
 fn request_lines(
+    access: &AccessControl,
     head: RoutingHead<'_>,
     path: &str,
     own: &RouteOptions,
@@ -290,14 +300,19 @@ fn request_lines(
     let mut origins: Vec<_> = decoded_host(head).iter().map(|host| format!("http://{host}")).collect();
     origins.push(head.uri.authority().map(|at| format!("http://{at}")).unwrap_or_default());
     // The query is never left out, because a route may depend on it.
-    let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let mut queries = vec![head.uri.query().map(|query| format!("?{query}")).unwrap_or_default()];
+    queries.extend(split_query(access, head).map(|query| format!("?{query}")));
     let mut lines = Vec::new();
     for origin in origins {
-        match Uri::try_from(format!("{origin}{path}{query}")) {
-            Ok(uri) => lines.extend(methods.iter().map(|method| (method.clone(), uri.clone()))),
-            Err(_) if Uri::try_from(format!("{origin}/")).is_ok() => return Err(Reason::MalformedRequest),
-            // No route has such a host.
-            Err(_) => {}
+        for query in &queries {
+            match Uri::try_from(format!("{origin}{path}{query}")) {
+                Ok(uri) => lines.extend(methods.iter().map(|method| (method.clone(), uri.clone()))),
+                Err(_) if Uri::try_from(format!("{origin}/")).is_ok() => {
+                    return Err(Reason::MalformedRequest);
+                }
+                // No route has such a host.
+                Err(_) => {}
+            }
         }
     }
     Ok(lines)
