@@ -375,14 +375,14 @@ fn refusal(routes: &[RouteOptions], sample: &SampleRequest, (reason, route): Unr
         Reason::NoRoute => format!("no route matches; the routes are {}", names.join(", ")),
         _ => route.and_then(|route| route.key_problem(reason)).unwrap_or_else(|| reason.title().to_owned()),
     };
-    let next = match route.filter(|_| reason == Reason::KeyMissing) {
-        Some(route) if route.key.has_certificate() => {
+    let next = match (reason, route) {
+        (Reason::KeyMissing, Some(route)) if route.key.has_certificate() => {
             "a sample has no certificate; give the certificate's name as the key: `ringway explain NAME`"
         }
-        Some(route) if route.key.has_body() => {
+        (Reason::KeyMissing, Some(route)) if route.key.has_body() => {
             "give a body that has the key: `--body JSON` or `--body @FILE`"
         }
-        Some(_) if sample.client.is_none() => {
+        (Reason::KeyMissing, Some(_)) if sample.client.is_none() => {
             "add the part of the request that holds the key; for a client's address, use `--from ADDRESS`"
         }
         _ => "correct the request: the proxy refuses it with the same message",

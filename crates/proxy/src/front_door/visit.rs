@@ -385,10 +385,12 @@ impl Visit {
     ) -> Result<(), Reason> {
         let mut counters = Vec::new();
         for Guards { door, key, reading } in guards.iter().filter(|it| !it.door.rate_limits.is_empty()) {
-            let route =
-                reading.map(|reading| reading.reached.route).or(facts.route).filter(|_| key.is_empty());
-            let session =
-                route.and_then(|route| core.limits[route].sticky_cookie.as_ref()?.session(head.headers));
+            let route = reading.map(|reading| reading.reached.route).or(facts.route);
+            let cookie = route.and_then(|route| core.limits[route].sticky_cookie.as_ref());
+            let session = match cookie {
+                Some(cookie) if key.is_empty() => cookie.session(head.headers),
+                _ => None,
+            };
             let session_key = session.map(|session| session.key());
             let key = session_key.as_ref().map_or(*key, String::as_bytes);
             for counter in door.rate_limits.iter().filter_map(|limit| limit.counter(client, key)) {
