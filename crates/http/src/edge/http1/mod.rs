@@ -103,7 +103,7 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> Http1Connection<T, S, C>
 
     /// Refuses the first request, because it came without TLS.
     pub(super) async fn refuse_cleartext(self) -> Option<ConnectionEnd> {
-        let next = poll_fn(|cx| self.wire.poll_head(cx, self.head_bounds(), &self.worker.service.wants()));
+        let next = poll_fn(|cx| self.wire.poll_head(cx, self.head_bounds(), || self.worker.service.wants()));
         let head_only = match next.await {
             NextHead::Head(head) => head.parts.method == Method::HEAD,
             NextHead::Refused(_, head_only) => head_only,
@@ -124,7 +124,7 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> Http1Connection<T, S, C>
 
     /// Waits for a request's head and passes the request to the service.
     fn poll_step(&self, delay: &mut ParkingDelay, cx: &mut Context<'_>) -> Poll<Http1Step<'_, C>> {
-        Poll::Ready(match self.wire.poll_head(cx, self.head_bounds(), &self.worker.service.wants()) {
+        Poll::Ready(match self.wire.poll_head(cx, self.head_bounds(), || self.worker.service.wants()) {
             Poll::Ready(NextHead::Head(head)) => Http1Step::Answer(self.dispatch(head)),
             Poll::Ready(NextHead::Refused(refusal, head_only)) => Http1Step::Refuse(refusal, head_only),
             Poll::Ready(NextHead::Over(end)) => Http1Step::End(end),
@@ -164,10 +164,12 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> Http1Connection<T, S, C>
     /// *Errors*: the connection broke, or the response's body failed. The service's future is dropped.
     async fn exchange(&self, request: DispatchedRequest<'_, C>) -> Result<bool, ConnectionEnd> {
         let DispatchedRequest { facts, has_body, response_source, _guard } = request;
-        let mut response = match response_source {
-            Ok(admitted) => while_connected(&self.wire, admitted).await?,
-            Err(response) => *response,
-        };
+        let mut slot = None;
+        match response_source {
+            Ok(admitted) => while_connected(&self.wire, admitted, &mut slot).await,
+            Err(response) => slot = Some(*response),
+        }
+        let Some(response) = &mut slot else { return Err(ConnectionEnd::Broken) };
         if let Some(UnparsedHead::Tunnel(tunnel)) = response
             .body_mut()
             .unparsed_head_mut()
@@ -183,16 +185,15 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> Http1Connection<T, S, C>
         }
         if response.status().is_informational() {
             let detail = "the service returned an interim response as the final one";
-            response = self.refused(&RequestRefusal { reason: Reason::Internal, detail });
+            *response = self.refused(&RequestRefusal { reason: Reason::Internal, detail });
             response.headers_mut().insert(header::CONNECTION, header::HeaderValue::from_static("close"));
         }
         if has_body
             && (!self.wire.upload_is_over() || response.extensions().get::<UploadContinues>().is_some())
         {
-            return Box::pin(early_response::send_early(&self.wire, &mut response, &facts, &self.worker))
-                .await;
+            return Box::pin(early_response::send_early(&self.wire, response, &facts, &self.worker)).await;
         }
-        pin!(send(&self.wire, &mut response, &facts, facts.persists, &self.worker)).await
+        pin!(send(&self.wire, response, &facts, facts.persists, &self.worker)).await
     }
 
     /// Answers a request whose head was refused. The connection cannot be used afterwards.
@@ -216,24 +217,27 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> Http1Connection<T, S, C>
     }
 }
 
-/// Waits for the service's response. Fails if the client leaves first.
+/// Waits for the service's response, and puts it into `slot`, which avoids copies. The slot stays empty if the client
+/// leaves first.
 fn while_connected<T: Transport>(
     wire: &Http1Wire<T>,
     mut service: AdmittedRequest<impl RequestHandler>,
-) -> impl Future<Output = Result<Response<Body>, ConnectionEnd>> {
+    slot: &mut Option<Response<Body>>,
+) -> impl Future<Output = ()> {
     poll_fn(move |cx| {
         interim::begin_collecting();
         match Pin::new(&mut service).poll(cx) {
             Poll::Ready(response) => {
+                *slot = Some(response);
                 interim::take_collected().inspect(|responses| wire.queue_interim(responses));
-                Poll::Ready(Ok(response))
+                Poll::Ready(())
             }
             Poll::Pending => {
                 interim::take_collected().inspect(|responses| wire.queue_interim(responses));
                 if task_yield::has_yielded() {
                     return Poll::Pending;
                 }
-                wire.poll_broken(NextOutput::Head, cx).map(|()| Err(ConnectionEnd::Broken))
+                wire.poll_broken(NextOutput::Head, cx)
             }
         }
     })

@@ -27,7 +27,7 @@ fn wire() -> (DuplexStream, Rc<Http1Wire<AlwaysReadable<DuplexStream>>>) {
 /// The next head, if it has arrived.
 async fn head(wire: &Http1Wire<AlwaysReadable<DuplexStream>>) -> Option<NextHead> {
     poll_fn(|cx| {
-        Poll::Ready(match wire.poll_head(cx, BOUNDS, &InspectedHeaders::ALL) {
+        Poll::Ready(match wire.poll_head(cx, BOUNDS, || InspectedHeaders::ALL) {
             Poll::Ready(next) => Some(next),
             Poll::Pending => None,
         })
@@ -115,7 +115,7 @@ async fn reader_of_a_request_body_is_woken_when_the_connection_ends() {
     let counters = Arc::<EdgeCounters>::default();
     let clock = ConnectionClock::new(false);
     let wire = Rc::new(Http1Wire::new(Slow { flushes: 0 }, first, clock, counters, HABITS));
-    assert!(poll_fn(|cx| Poll::Ready(wire.poll_head(cx, BOUNDS, &InspectedHeaders::ALL).is_ready())).await);
+    assert!(poll_fn(|cx| Poll::Ready(wire.poll_head(cx, BOUNDS, || InspectedHeaders::ALL).is_ready())).await);
     let mut body = Body::from(wire.hand_out_body());
     let reader = tokio::task::LocalSet::new();
     let reading = reader.spawn_local(async move {

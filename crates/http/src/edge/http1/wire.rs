@@ -208,11 +208,11 @@ impl<T: Transport> Http1Wire<T> {
         &self,
         cx: &mut Context<'_>,
         bounds: HeadBounds,
-        inspected: &InspectedHeaders,
+        inspected: impl Fn() -> InspectedHeaders,
     ) -> Poll<NextHead> {
         let state = &mut *self.state.borrow_mut();
         loop {
-            match if state.input.is_empty() { Ok(None) } else { state.take_head(bounds, inspected) } {
+            match if state.input.is_empty() { Ok(None) } else { state.take_head(bounds, &inspected()) } {
                 Ok(Some(head)) => return Poll::Ready(NextHead::Head(head)),
                 Ok(None) => {}
                 Err(refusal) => {
