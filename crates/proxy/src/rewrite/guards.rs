@@ -48,6 +48,8 @@ struct GuardedRoute {
     examples: Vec<String>,
     /// Turns the guarded paths of clients into those of the backend.
     rewrite: Option<PathRewrite>,
+    /// [`PathRewrite::fixed_segments`] of `rewrite`.
+    fixed_segments: Vec<Option<String>>,
     /// The route whose pool the guards protect. `None`: any pool.
     protected_route: Option<usize>,
     takes_all_paths: bool,
@@ -59,6 +61,8 @@ struct Link {
     guarded: usize,
     /// All rewritten requests fit the guarded route.
     is_alias: bool,
+    /// Fixed segments differ, so only an unusual spelling leads there. Examples have none.
+    is_apart: bool,
 }
 
 /// The guards of a route, as they apply to the results of another route's rewrite. docs/reference/access-rules.md has
@@ -70,6 +74,7 @@ pub(crate) struct GuardBehind<'a> {
     /// The position of the route with the rewrite.
     own: usize,
     is_alias: bool,
+    is_apart: bool,
 }
 
 type Route<'o> = (&'o RouteOptions, &'o RoutePolicy);
@@ -93,10 +98,12 @@ impl RewriteGuards {
                 if guarded.route == own || !guarded.may_hold_for(&traits, *route, &routes) {
                     continue;
                 }
-                let is_alias = covers(routes[guarded.route], *route)
+                let is_apart = differ(&traits.fixed_segments, &guarded.fixed_segments);
+                let is_alias = !is_apart
+                    && covers(routes[guarded.route], *route)
                     && *takers[at].get_or_insert_with(|| results.iter().all(|it| guarded.leads_to(it)));
-                if (GuardBehind { guarded, policies, own, is_alias }).has_guard() {
-                    this.links[own].push(Link { guarded: at, is_alias });
+                if (GuardBehind { guarded, policies, own, is_alias, is_apart }).has_guard() {
+                    this.links[own].push(Link { guarded: at, is_alias, is_apart });
                 }
             }
         }
@@ -114,6 +121,7 @@ impl RewriteGuards {
             policies,
             own,
             is_alias: link.is_alias,
+            is_apart: link.is_apart,
         })
     }
 }
@@ -253,7 +261,7 @@ impl<'a> GuardBehind<'a> {
         let Self { guarded, own: route, .. } = *self;
         let guard = guarded.route;
         let own = routes[route];
-        if !may_meet(own, routes[guard]) {
+        if self.is_apart || !may_meet(own, routes[guard]) {
             return None;
         }
         let rewrite = own.1.rewrite.as_ref()?;
@@ -286,13 +294,14 @@ struct RewriteTraits<'r> {
     drops_a_part: bool,
     /// Every reading of every result begins with this text. It is empty if the prefix itself has several readings.
     stem: &'r str,
+    fixed_segments: Vec<Option<String>>,
 }
 
 impl<'r> RewriteTraits<'r> {
     fn of(rewrite: &'r PathRewrite) -> Self {
         let is_unambiguous = is_plain(&rewrite.prefix) && is_encoded(&rewrite.prefix);
         let stem = if is_unambiguous { rewrite.prefix.trim_end_matches('/') } else { "" };
-        Self { rewrite, drops_a_part: rewrite.drops_a_part(), stem }
+        Self { rewrite, drops_a_part: rewrite.drops_a_part(), stem, fixed_segments: rewrite.fixed_segments() }
     }
 }
 
@@ -313,6 +322,7 @@ impl GuardedRoute {
             examples: path.iter().flat_map(|path| path.examples(&|_| None)).collect(),
             path,
             rewrite: policy.rewrite.clone(),
+            fixed_segments: policy.rewrite.as_ref().map(PathRewrite::fixed_segments).unwrap_or_default(),
             protected_route: Some(route),
             takes_all_paths: false,
         };
@@ -334,6 +344,7 @@ impl GuardedRoute {
         this.protected_route = (route..routes.len()).find(is_next).filter(takes_all);
         let next_rewrite = this.protected_route.and_then(|next| routes[next].1.rewrite.as_ref());
         this.rewrite = next_rewrite.filter(|it| this.is_inside(it, paths)).cloned();
+        this.fixed_segments = this.rewrite.as_ref().map(PathRewrite::fixed_segments).unwrap_or_default();
         (!this.leads_to_all_paths()).then_some(this)
     }
 
@@ -421,6 +432,24 @@ impl PathRewrite {
         sent.flat_map(|path| self.of_text(&path)).chain([self.usual_path()]).collect()
     }
 
+    /// The first segments of every result, in lower case, up to a part that may have slashes. `None` is a segment with a
+    /// named part.
+    fn fixed_segments(&self) -> Vec<Option<String>> {
+        if self.from.has_pattern() {
+            return Vec::new();
+        }
+        let mut text = self.prefix.clone();
+        for (name, after) in &self.parts {
+            let examples = self.from.examples(&|part| (part == name).then_some("a/b"));
+            if examples.iter().any(|path| self.from.capture(path, name) == Some("a/b")) {
+                break;
+            }
+            text = text + "{}" + after;
+        }
+        let whole_segments = text.rsplit_once('/').map_or("", |(before, _)| before).split('/');
+        whole_segments.map(|it| (!it.contains("{}")).then(|| it.to_ascii_lowercase())).collect()
+    }
+
     fn drops_a_part(&self) -> bool {
         self.from.part_names().any(|name| self.parts.iter().all(|(copied, _)| copied != name))
     }
@@ -444,6 +473,11 @@ impl PathRewrite {
         }
         self.from.examples(&|name| values.iter().find(|(own, _)| *own == name).map(|(_, value)| *value))
     }
+}
+
+/// Whether two lists of [`PathRewrite::fixed_segments`] have different texts at some position.
+fn differ(one: &[Option<String>], other: &[Option<String>]) -> bool {
+    one.iter().zip(other).any(|pair| matches!(pair, (Some(one), Some(other)) if one != other))
 }
 
 fn takes(route: &RouteOptions, path: &str) -> bool {
