@@ -69,6 +69,9 @@ pub fn admit<'t>(
     let cell = &**node.controls[kind as usize].get_or_init(|| kind.new_control(&target.node));
     let (mut control, partition) = (cell.borrow_mut(), request.partition);
     control.set_wait_max(dispatcher.overload_wait);
+    if request.progress.attempts == 1 {
+        request.pool.clients.borrow_mut().record_request();
+    }
     // Only its repeat finds out whether a write was applied.
     if request.progress.delivery == Delivery::NotSent && !control.admits(partition, || dispatcher.now()) {
         if tasks::is_saturated() {
@@ -113,8 +116,10 @@ impl AdmittedAttempt<'_> {
         let upload = upload.client_delay_until().map_or(Duration::ZERO, |end| end - started);
         let wait = (clock::now() - started).saturating_sub(upload);
         let mut control = self.control.borrow_mut();
-        control.record_service(dispatcher.now(), ServiceTimes { upload, wait });
-        if dispatcher.is_nearly_full() {
+        let clients = &mut request.pool.clients.borrow_mut();
+        control.record_service_of(clients, dispatcher.now(), ServiceTimes { upload, wait });
+        // A backlog that does not grow is a delay, as long as its requests meet their deadlines.
+        if dispatcher.is_nearly_full() || wait > request.limits.total / 2 {
             control.record_full();
         }
     }
