@@ -4,7 +4,7 @@ use std::cell::{OnceCell, RefCell};
 use std::time::Duration;
 
 use ringway_net::clock;
-use ringway_net::edge::tasks;
+use ringway_net::edge::intake;
 use ringway_route::admission::WorkerAdmission;
 use ringway_route::{AdmissionControl, Delivery, Reason, ServiceTimes};
 use ringway_topology::Partition;
@@ -74,7 +74,7 @@ pub fn admit<'t>(
     }
     // Only its repeat finds out whether a write was applied.
     if request.progress.delivery == Delivery::NotSent && !control.admits(partition, || dispatcher.now()) {
-        if tasks::is_saturated() {
+        if intake::is_saturated() {
             return Err(Reason::Overloaded);
         }
         target.node.metrics.overload_refusal();
@@ -82,7 +82,7 @@ pub fn admit<'t>(
     }
     control.begin(partition, !request.progress.has_waited);
     // A saturated worker reads each response late, so its nodes are no longer near.
-    let has_window = kind == RequestKind::Read && control.fastest() < NEAR && !tasks::is_saturated();
+    let has_window = kind == RequestKind::Read && control.fastest() < NEAR && !intake::is_saturated();
     Ok(Some(AdmittedAttempt { control: cell, partition, window: has_window.then_some(&node.read_window) }))
 }
 
