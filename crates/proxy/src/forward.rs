@@ -72,8 +72,8 @@ pub(crate) struct AttemptState<'a> {
     pub(crate) deadline: Option<&'a Deadline>,
     /// The fallback, and the time that the attempt has left. Asked if the pool has no connection at hand.
     pub(crate) wait_terms: &'a dyn Fn() -> (Fallback, Duration),
-    /// Whether the request may take a connection that its backend may be about to close. Asked if there is one.
-    pub(crate) resend: &'a dyn Fn() -> Resend,
+    /// Whether the request may take a connection that its backend may be about to close.
+    pub(crate) resend: Resend,
     /// [`AdmittedAttempt::window`](ringway_dispatch::AdmittedAttempt::window).
     pub(crate) window: Option<&'a Semaphore>,
     /// At least a part of the request was, or may have been, sent.
@@ -105,7 +105,7 @@ pub(crate) fn forward(
             None => None,
         };
         let wait = |(fallback, time_left)| {
-            attempt.connections.lease(&attempt.node.pool, fallback, time_left, (attempt.resend)())
+            attempt.connections.lease(&attempt.node.pool, fallback, time_left, attempt.resend)
         };
         let lease = match attempt.connections.pooled(&attempt.node.pool, attempt.resend) {
             Some(lease) => lease,

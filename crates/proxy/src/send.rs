@@ -77,7 +77,7 @@ pub(crate) fn send(
                     .filter(|it| it.pool.has_queue && matches!(purpose, Purpose::Attempt)),
                 deadline: shared.deadline(),
                 wait_terms: &move || wait_terms(core, shared, purpose),
-                resend: &move || resend(shared, target),
+                resend: resend(shared, target),
                 window: admitted.as_ref().and_then(|admitted| admitted.window),
                 sent: Cell::new(false),
                 response_fault: &shared.facts.response_fault,
@@ -134,7 +134,7 @@ fn wait_terms(core: &RouterCore, exchange: &Exchange<'_>, purpose: Purpose<'_>) 
 }
 
 /// [`AttemptState::resend`].
-#[cold]
+#[inline]
 fn resend(exchange: &Exchange<'_>, target: &AttemptTarget) -> Resend {
     let is_repeatable = exchange.is_idempotent() && exchange.routed.resends == 0;
     // A storage node announces each close.

@@ -177,11 +177,11 @@ impl UpstreamPools {
     ///
     /// *Cost*: no allocation and no system call.
     #[inline]
-    pub fn pooled(&self, node: &NodePool, resend: impl FnOnce() -> Resend) -> Option<ConnectionLease> {
+    pub fn pooled(&self, node: &NodePool, resend: Resend) -> Option<ConnectionLease> {
         if node.idle_after_error.borrow().is_empty() {
             return self.pooled_after_success(node);
         }
-        self.pooled_among_errors(node, resend())
+        self.pooled_among_errors(node, resend)
     }
 
     #[inline]
@@ -206,14 +206,14 @@ impl UpstreamPools {
         time_left: Duration,
         resend: Resend,
     ) -> Result<ConnectionLease, Reason> {
-        if let Some(lease) = self.pooled(node, || resend) {
+        if let Some(lease) = self.pooled(node, resend) {
             return Ok(lease);
         }
         node.dials.borrow_mut().respect_deadline(time_left);
         // A new connection is lent even if the node has closed it. Otherwise the dials would have no end.
         let dialed =
             || Some(node.idle.borrow_mut().extract_if(.., |it| it.is_unused).next()?.into_lease(false));
-        let returned = || if node.requests_without_dial() > 0 { self.pooled(node, || resend) } else { None };
+        let returned = || if node.requests_without_dial() > 0 { self.pooled(node, resend) } else { None };
         self.wait_for(node, fallback, || dialed().or_else(returned)).await
     }
 
