@@ -50,7 +50,6 @@ pub(crate) struct RequestHistory {
     latest: Sample,
     last_failure_at: Duration,
     last_overload_at: Duration,
-    last_saturation_at: Duration,
     /// The finding about overloaded nodes.
     overload: Option<Finding>,
     /// The findings about failed requests.
@@ -96,10 +95,6 @@ struct Sample {
     at: Duration,
     all: Counts,
     refused_connections: u64,
-    /// [`TrafficTotals::saturated`].
-    saturated: Duration,
-    /// The requests and connections that were refused or given up before a worker began them.
-    unserved: u64,
     handshakes: Handshakes,
     servers: BTreeMap<String, Counts>,
     routes: BTreeMap<String, Counts>,
@@ -170,9 +165,6 @@ impl RequestHistory {
         if latest.all.overload_refusals > self.latest.all.overload_refusals {
             self.last_overload_at = now;
         }
-        if latest.saturated > self.latest.saturated {
-            self.last_saturation_at = now;
-        }
         let unit = standards.protocol.traits().unit;
         let judge = Judge {
             history: self,
@@ -186,10 +178,8 @@ impl RequestHistory {
         let bypassed =
             totals.nodes.iter().filter_map(|(id, node)| judge.bypassed_server(id, node.last_failure));
         let bypassed = bypassed.filter(|finding| !failures.contains_key(&finding.subject));
-        let of_process = judge.saturated_workers().into_iter().chain(judge.refused_connections());
-        self.others = of_process
-            .chain(judge.abandoned())
-            .chain(judge.refusals())
+        let others = judge.refused_connections().into_iter().chain(judge.abandoned()).chain(judge.refusals());
+        self.others = others
             .chain(judge.rejecting_servers())
             .chain(judge.failed_handshakes())
             .chain(unseen::full_connections(totals.full_connections))
@@ -655,8 +645,6 @@ impl Sample {
                 ..counts(totals.requests, totals.failed, totals.abandoned)
             },
             refused_connections: totals.refused_connections,
-            saturated: totals.saturated,
-            unserved: totals.refused + totals.backlog_departures,
             handshakes: totals.handshakes.clone(),
             servers: servers.collect(),
             routes: routes.collect(),
