@@ -32,6 +32,12 @@ impl CpuLimit {
         self.set("cgroup.procs", &process.id().to_string())
     }
 
+    /// Gives the processes another share.
+    pub(crate) fn change(&mut self, percent: u32) -> Result<()> {
+        self.percent = percent;
+        self.enforce()
+    }
+
     /// Lets the processes run without a limit.
     pub(crate) fn lift(&self) -> Result<()> {
         if is_version_2() { self.set("cpu.max", "max") } else { self.set("cpu.cfs_quota_us", "-1") }

@@ -176,7 +176,7 @@ fn unknown(problem: &str) -> Result<()> {
          access-rules {RULE_FILES} generated files with rules, with guards in routes and with neither, each with requests\n  \
          rooms        for how long {ROOMS} rooms are split in a rolling restart, a join and a drain\n  \
          half-broken [FAULT]  a node with one broken port, link, disk or clock, or too little time; needs root\n  \
-         overload [WORKLOAD]  a storage cluster at two and four times its highest rate, under an audit; needs root\n  \
+         overload [WORKLOAD]  a storage cluster under an audit, and a limited proxy beside its peers, in overload; needs root\n  \
          failover [PROGRAM]  a crash among nodes with 0.1 to 0.5 of a core each, and what a node needs; needs root\n  \
          overload-seeds  {CLUSTERS} simulated clusters in overload\n  \
          little-cpu   {CLUSTERS} simulated recoveries of clusters with many partitions and little CPU time\n  \

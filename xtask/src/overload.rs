@@ -1,9 +1,13 @@
-//! Offers a storage cluster more than it can serve, under an audit: `cargo xtask long overload [WORKLOAD]`.
+//! Offers a storage cluster more than it can serve, under an audit, and then a proxy with little CPU time:
+//! `cargo xtask long overload [WORKLOAD]`.
 //!
 //! Three nodes share one core, and the proxy and the load share another. A refusal costs that core half as much as a served
 //! request. So the nodes get only a part of their core; otherwise the run would measure the load generator.
+//! That part is what they use at a fixed rate, so fast and slow machines reach about the same rates.
 
 mod cluster;
+mod limited_proxy;
+mod load;
 mod plot;
 
 use std::fs;
@@ -14,7 +18,8 @@ use anyhow::{Result, ensure};
 use crate::audited_load::AuditedLoad;
 use crate::measured::Measured;
 use crate::{builds, run};
-use cluster::{Cluster, Proxy, Report};
+use cluster::{Cluster, Proxy};
+use load::{Report, highest_of, rising_rates};
 
 const OVERLOAD_FACTORS: [f64; 2] = [2.0, 4.0];
 /// The load that must be served whole, and the least service in overload, as shares of the highest rate.
@@ -28,32 +33,18 @@ struct Workload {
     flags: &'static str,
     /// The share of reads among the requests for large values, which run beside the workload.
     large_read_ratio: f64,
-    /// The share of their core that the nodes get together.
-    cpu_percent: u32,
-    /// The search for the highest rate begins here.
+    /// The nodes get the CPU time that they use at this rate. Busy nodes work in larger groups, and serve more with it.
+    /// The search for the highest rate begins here, too.
     first_rate: f64,
 }
 
 const WORKLOADS: [Workload; 3] = [
-    Workload {
-        name: "reads",
-        flags: "--read-ratio 1",
-        large_read_ratio: 1.0,
-        cpu_percent: 18,
-        first_rate: 1_200.0,
-    },
-    Workload {
-        name: "writes",
-        flags: "--read-ratio 0",
-        large_read_ratio: 0.5,
-        cpu_percent: 30,
-        first_rate: 1_200.0,
-    },
+    Workload { name: "reads", flags: "--read-ratio 1", large_read_ratio: 1.0, first_rate: 1_200.0 },
+    Workload { name: "writes", flags: "--read-ratio 0", large_read_ratio: 0.5, first_rate: 1_200.0 },
     Workload {
         name: "values of 64 KiB",
         flags: "--read-ratio 0 --value-bytes 65536",
         large_read_ratio: 0.5,
-        cpu_percent: 100,
         first_rate: 200.0,
     },
 ];
@@ -68,7 +59,13 @@ struct Curves {
 /// Measures every workload whose name contains `part`, and draws served against offered requests.
 pub(crate) fn run(part: &str) -> Result<()> {
     let chosen: Vec<_> = WORKLOADS.iter().filter(|workload| workload.name.contains(part)).collect();
-    ensure!(!chosen.is_empty(), "no workload has `{part}` in its name: {:?}", WORKLOADS.map(|it| it.name));
+    let has_proxy = limited_proxy::NAME.contains(part);
+    ensure!(
+        has_proxy || !chosen.is_empty(),
+        "no workload has `{part}` in its name: {:?} and {:?}",
+        WORKLOADS.map(|it| it.name),
+        limited_proxy::NAME
+    );
     let program = builds::this_build()?;
     let (mut panels, mut problems) = (Vec::new(), Vec::new());
     for workload in chosen {
@@ -77,21 +74,29 @@ pub(crate) fn run(part: &str) -> Result<()> {
         panels.push((workload.name, curves));
         problems.extend(found.iter().map(|problem| format!("{}: {problem}", workload.name)));
     }
-    let picture = run::target_dir().join("overload.svg");
-    fs::write(&picture, plot::svg(&panels))?;
-    println!("picture: {}", picture.display());
+    if !panels.is_empty() {
+        let picture = run::target_dir().join("overload.svg");
+        fs::write(&picture, plot::svg(&panels))?;
+        println!("picture: {}", picture.display());
+    }
+    if has_proxy {
+        problems.extend(limited_proxy::measure(&program)?);
+    }
     ensure!(problems.is_empty(), "{}", problems.join("\n"));
     Ok(())
 }
 
 fn measure(program: &Path, workload: &Workload) -> Result<(Curves, Vec<String>)> {
-    let mut cluster = Cluster::start(&format!("overload/{}", workload.name), program, workload)?;
+    let mut cluster = Cluster::start(&format!("overload/{}", workload.name), program, workload, None)?;
+    let cpu_percent = cluster.cpu_percent;
     let epochs = cluster.epochs()?;
     let large = cluster.start_large_values("large-overload", Proxy::Default)?;
-    let mut curves = Curves { with_admission: rising_rates(&cluster, workload)?, ..Curves::default() };
-    let highest = curves.with_admission.iter().map(|(_, served)| *served).fold(0.0, f64::max);
+    let search = |rate| cluster.load("search", Proxy::Default, rate, "--duration 6s");
+    let mut curves =
+        Curves { with_admission: rising_rates(workload.first_rate, search)?, ..Curves::default() };
+    let highest = highest_of(&curves.with_admission);
     let (usual, mut problems) = (highest * USUAL_SHARE, Vec::new());
-    println!("  the highest rate is {highest:.0}/s");
+    println!("  the highest rate is {highest:.0}/s with {cpu_percent} % of a core");
     for rate in OVERLOAD_FACTORS.map(|factor| factor * highest) {
         let report = cluster.load("overload", Proxy::Default, rate, "--duration 20s --audit")?;
         curves.with_admission.push((rate, report.served));
@@ -119,7 +124,7 @@ fn measure(program: &Path, workload: &Workload) -> Result<(Curves, Vec<String>)>
     }
     // The comparison needs all nodes.
     drop(cluster);
-    cluster = Cluster::start("overload/comparison", program, workload)?;
+    cluster = Cluster::start("overload/comparison", program, workload, Some(cpu_percent))?;
     let _large = cluster.start_large_values("large", Proxy::WithoutAdmission)?;
     for rate in [USUAL_SHARE, 1.0].into_iter().chain(OVERLOAD_FACTORS).map(|factor| factor * highest) {
         let report = cluster.load("no admission", Proxy::WithoutAdmission, rate, "--duration 6s")?;
@@ -133,16 +138,6 @@ fn stop_large_values(load: AuditedLoad) -> Result<Measured> {
     let Measured { requests, errors, longest, .. } = measured;
     println!("  large values {requests} requests, {errors} errors, longest {longest:.1?}");
     Ok(measured)
-}
-
-/// Raises the rate until a tenth of it is not served.
-fn rising_rates(cluster: &Cluster<'_>, workload: &Workload) -> Result<Vec<(f64, f64)>> {
-    let (mut points, mut rate) = (Vec::new(), workload.first_rate);
-    while points.last().is_none_or(|(offered, served)| *served >= 0.9 * offered) {
-        points.push((rate, cluster.load("search", Proxy::Default, rate, "--duration 6s")?.served));
-        rate *= 1.3;
-    }
-    Ok(points)
 }
 
 fn problems_of_overload(report: &Report, highest: f64) -> Vec<String> {

@@ -4,7 +4,7 @@ use std::cell::{OnceCell, RefCell};
 use std::time::Duration;
 
 use ringway_net::clock;
-use ringway_net::edge::tasks;
+use ringway_net::edge::intake;
 use ringway_route::admission::WorkerAdmission;
 use ringway_route::{AdmissionControl, Delivery, Reason, ServiceTimes};
 use ringway_topology::Partition;
@@ -69,9 +69,12 @@ pub fn admit<'t>(
     let cell = &**node.controls[kind as usize].get_or_init(|| kind.new_control(&target.node));
     let (mut control, partition) = (cell.borrow_mut(), request.partition);
     control.set_wait_max(dispatcher.overload_wait);
+    if request.progress.attempts == 1 {
+        request.pool.clients.borrow_mut().record_request();
+    }
     // Only its repeat finds out whether a write was applied.
     if request.progress.delivery == Delivery::NotSent && !control.admits(partition, || dispatcher.now()) {
-        if tasks::is_saturated() {
+        if intake::is_saturated() {
             return Err(Reason::Overloaded);
         }
         target.node.metrics.overload_refusal();
@@ -79,7 +82,7 @@ pub fn admit<'t>(
     }
     control.begin(partition, !request.progress.has_waited);
     // A saturated worker reads each response late, so its nodes are no longer near.
-    let has_window = kind == RequestKind::Read && control.fastest() < NEAR && !tasks::is_saturated();
+    let has_window = kind == RequestKind::Read && control.fastest() < NEAR && !intake::is_saturated();
     Ok(Some(AdmittedAttempt { control: cell, partition, window: has_window.then_some(&node.read_window) }))
 }
 
@@ -113,8 +116,10 @@ impl AdmittedAttempt<'_> {
         let upload = upload.client_delay_until().map_or(Duration::ZERO, |end| end - started);
         let wait = (clock::now() - started).saturating_sub(upload);
         let mut control = self.control.borrow_mut();
-        control.record_service(dispatcher.now(), ServiceTimes { upload, wait });
-        if dispatcher.is_nearly_full() {
+        let clients = &mut request.pool.clients.borrow_mut();
+        control.record_service_of(clients, dispatcher.now(), ServiceTimes { upload, wait });
+        // A backlog that does not grow is a delay, as long as its requests meet their deadlines.
+        if dispatcher.is_nearly_full() || wait > request.limits.total / 2 {
             control.record_full();
         }
     }

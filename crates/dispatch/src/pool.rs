@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use ringway_net::tls::{NodeProtocol, UpstreamTls};
 use ringway_net::upstream::UpstreamPools;
+use ringway_route::admission::{RouterClients, WorkerClients};
 use ringway_route::queue::QueueOptions;
 use ringway_route::{BudgetOptions, HealthView, NodeLoads, OutlierOptions, PoolKind, RetryBudget};
 use ringway_topology::{Health, Map, NodeEntry, NodeId, NodeIndex, Partition, SnapshotReader};
@@ -353,6 +354,7 @@ pub struct PublishedPool {
     /// The settings of the pool.
     pub options: PoolOptions,
     pub(crate) backends: Arc<SharedBackends>,
+    clients: RouterClients,
     /// [`BudgetOptions::per_second`]. Each worker has its own percentage.
     retry_floor: Arc<Mutex<RetryBudget>>,
 }
@@ -363,7 +365,15 @@ impl PublishedPool {
     pub fn new(name: Option<String>, is_plain: bool, is_only: bool, options: PoolOptions) -> Self {
         let floor = RetryBudget::new(BudgetOptions { percent: 0, ..options.budget });
         let retry_floor = Arc::new(Mutex::new(floor));
-        Self { name, is_plain, is_only, options, backends: Arc::default(), retry_floor }
+        Self {
+            name,
+            is_plain,
+            is_only,
+            options,
+            backends: Arc::default(),
+            clients: RouterClients::default(),
+            retry_floor,
+        }
     }
 
     /// Keeps the verdicts of the pool before a reload, if that pool has judged and reached the same backends alike.
@@ -416,6 +426,8 @@ pub struct Pool {
     pub nodes: Rc<Nodes>,
     /// Changes its value with every map ([`MapFeed::changed`]).
     pub map_changes: watch::Receiver<u64>,
+    /// For the admission at storage nodes.
+    pub(crate) clients: RefCell<WorkerClients>,
     reader: RefCell<SnapshotReader>,
     ready: Cell<bool>,
     /// [`BudgetOptions::percent`] of this worker's requests.
@@ -468,6 +480,7 @@ impl Pool {
             has_queue: *is_plain && options.queue.is_some(),
             queue_time: options.queue.map_or(Duration::ZERO, |queue| queue.time),
             spread: RefCell::default(),
+            clients: WorkerClients::new(published.clients.clone()).into(),
             nodes,
             map_changes: feed.changed.clone(),
             reader: RefCell::new(reader),

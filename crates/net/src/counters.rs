@@ -137,7 +137,7 @@ label! {
         Connections = "connections_max",
         /// The process has almost reached its limit of open files.
         OpenFiles = "open_files",
-        /// The worker's `concurrency_max` was reached.
+        /// The worker's `concurrency_max` was reached, or the request has waited too long for the worker.
         Concurrency = "overloaded",
     }
 }
@@ -167,6 +167,10 @@ pub struct WorkerCounters {
     pub handshake_failures: PerLabel<{ HandshakeFailure::COUNT }>,
     /// Why the last handshake with [`HandshakeFailure::Protocol`] failed.
     pub handshake_error: Mutex<String>,
+    /// The time in which new work kept waiting for the worker, in microseconds.
+    pub saturated_micros: Counter,
+    /// Requests and connections whose clients left while they waited for the worker.
+    pub backlog_departures: Counter,
     /// Failed accept calls.
     pub accept_errors: Counter,
     /// Panics caught in the tasks of connections and requests.

@@ -30,7 +30,7 @@ use crate::contract::{
     RINGWAY_CLAIM, RINGWAY_EPOCH, RINGWAY_FORWARD, RINGWAY_OUTCOME, RINGWAY_POSITION, RINGWAY_STALENESS,
     RouterHeaders, claim, is_primary, request_id, requested_consistency, session_position,
 };
-use crate::front::{KEY_ROUTE, WorkerContext};
+use crate::front::{KEY_ROUTE, WorkerContext, is_from_router};
 use crate::log_window::LogWindow;
 use crate::owner::{OwnerHandle, OwnerUnavailable, ReadCheck};
 use crate::peer::mending::mend;
@@ -109,6 +109,10 @@ impl<S: ReplicaStore> WorkerService for ClaimedService<S> {
 
     fn isolates_streams(&self) -> bool {
         self.context.router.isolates_streams()
+    }
+
+    fn continues_work(&self, request: &Request<Body>) -> bool {
+        is_from_router(request)
     }
 
     fn overloaded(&self, connection: ConnectionInfo) -> Response<Body> {

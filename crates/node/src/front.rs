@@ -96,6 +96,11 @@ impl WorkerContext {
     }
 }
 
+/// Whether a router has sent this request, and so has admitted it.
+pub(crate) fn is_from_router(request: &Request<Body>) -> bool {
+    matches!(RouterHeaders::from_headers(request.headers()), Ok(Some(_)))
+}
+
 impl Readiness {
     /// Waits until the node is ready; false when that takes longer than the limit.
     ///

@@ -20,7 +20,7 @@ use crate::answer::{
 use crate::contract::{
     RINGWAY_CLAIM, RINGWAY_EPOCH, RINGWAY_FORWARD, RouterHeaders, RoutingDecision, admit, claim,
 };
-use crate::front::{KEY_ROUTE, WorkerContext};
+use crate::front::{KEY_ROUTE, WorkerContext, is_from_router};
 use crate::problem::NodeRefusal;
 use crate::store::{DeleteOutcome, PartitionStore, StoreError, Upload};
 
@@ -59,6 +59,10 @@ impl<S: PartitionStore> WorkerService for DerivedService<S> {
 
     fn is_ready(&self) -> bool {
         self.context.router.is_ready()
+    }
+
+    fn continues_work(&self, request: &Request<Body>) -> bool {
+        is_from_router(request)
     }
 
     fn overloaded(&self, connection: ConnectionInfo) -> Response<Body> {

@@ -273,6 +273,8 @@ codes! {
     SpansDropped: "spans_dropped", "Spans do not reach the collector";
     /// A node waits so long for CPU time that other findings follow.
     CpuShortage: "cpu_shortage", "{} lack[s|] CPU time";
+    /// New requests and connections wait for the CPU time of this process.
+    WorkersSaturated: "workers_saturated", "This process lacks CPU time";
     /// A finding of another version of ringway.
     Other: "other", "Something needs attention";
 }
@@ -304,6 +306,7 @@ impl Code {
                 | Self::HandshakesFail
                 | Self::Refusals
                 | Self::Overloaded
+                | Self::WorkersSaturated
         )
     }
 }

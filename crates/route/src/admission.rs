@@ -3,35 +3,34 @@
 //! A refusal by a node costs it about as much as a read. So the router decides, from the responses that it sees.
 //!
 //! 1. **Everything is admitted** while some responses are fast, or while the backlog does not grow. A burst, a pause of
-//!    the node and the held requests of a failover all leave a backlog that shrinks.
-//! 2. **Overload begins** when all responses are slow, and new requests have added half of `wait_max` to the backlog.
-//!    *Source*: CoDel (RFC 8289) also tells a standing queue from a burst by the shortest wait. If the load has not
-//!    risen, the node has only become slower, as after a pause or a failover. Such a node gets time to catch up.
+//!    the node and the held requests of a failover leave a backlog that shrinks. Clients that wait for each response
+//!    leave one that stays. *Source*: CoDel (RFC 8289) also tells a standing queue from a burst by the shortest wait.
+//! 2. **Overload begins** when a long backlog keeps growing, or has reached another limit. `growth` has that rule.
 //! 3. **In overload**, the node gets as many open requests as it serves in a target time (Little's law). All routers aim
 //!    at a time, so they need no agreement.
 //! 4. **Overload ends** when for a while nothing was refused, and responses have met the target.
 
+mod clients;
+mod growth;
 mod workers;
 
 use std::time::Duration;
 
 use ringway_topology::Partition;
 
+pub use clients::{RouterClients, WorkerClients};
+use growth::{Growth, Observation};
 pub use workers::{ProcessAdmission, WorkerAdmission};
 
 /// Default of the `wait_max` from which all other times follow.
 pub const WAIT_MAX_DEFAULT: Duration = Duration::from_secs(1);
 
-/// Fewer responses say nothing about a node's rate.
-const RESPONSES_MIN: f64 = 8.0;
 /// Fewer open requests may be chance, and may leave a node idle.
 const OPEN_MIN: u32 = 16;
 /// Each router may exceed its limit by this number. That moves the shares of all routers towards equal ones.
 const OPEN_EXTRA: u32 = 2;
 /// The load has risen if it exceeds the usual one by this factor. The loss of one node of three gives the others 1.5.
 const LOAD_RISE: f64 = 1.75;
-/// The time that a node gets to catch up with its usual load, as a multiple of `wait_max`.
-const CATCH_UP_WAITS: u32 = 4;
 /// Partitions whose numbers differ by a multiple of this count as one.
 const PARTITION_SLOTS: usize = 256;
 
@@ -47,12 +46,13 @@ pub struct AdmissionControl {
     open: u32,
     open_by_partition: [u32; PARTITION_SLOTS],
     round: Round,
+    /// [`WorkerClients::of_router`] at the last response. `None`: each request beyond this node's responses counts as a
+    /// new client.
+    clients: Option<u64>,
     /// The shortest response time so far. It stands for the time without a queue.
     fastest: Duration,
     /// New requests per second, over about twice `wait_max`.
     usual_rate: f64,
-    /// Number of rounds in a row whose arrivals were twice the usual ones, and twice the responses.
-    surge_rounds: u8,
     backlog: Backlog,
     overload: Option<Overload>,
 }
@@ -72,6 +72,8 @@ struct Round {
     began: Duration,
     arrivals: u32,
     responses: u32,
+    /// [`AdmissionControl::clients`] at its beginning.
+    clients: Option<u64>,
     fastest: Duration,
     upload: Duration,
     is_full: bool,
@@ -80,10 +82,7 @@ struct Round {
 /// The rounds since the last fast response.
 #[derive(Debug, Clone, Copy, Default)]
 struct Backlog {
-    /// By how many requests the arrivals are ahead of the responses.
-    growth: u32,
-    /// Since when every round has found `growth` too large.
-    too_long_since: Option<Duration>,
+    growth: Growth,
     /// The usual rate of new requests before these rounds.
     rate_before: f64,
     /// Sums in which older rounds weigh less.
@@ -110,10 +109,10 @@ impl Default for AdmissionControl {
             floor: 0,
             open: 0,
             open_by_partition: [0; PARTITION_SLOTS],
-            round: Round::new(Duration::ZERO),
+            round: Round::new(Duration::ZERO, None),
+            clients: None,
             fastest: Duration::MAX,
             usual_rate: 0.0,
-            surge_rounds: 0,
             backlog: Backlog::default(),
             overload: None,
         }
@@ -202,12 +201,10 @@ impl AdmissionControl {
 
     #[cold]
     fn end_round(&mut self, now: Duration) {
-        let round = std::mem::replace(&mut self.round, Round::new(now));
+        let round = std::mem::replace(&mut self.round, Round::new(now, self.clients));
         self.fastest = self.fastest.min(round.fastest);
         let length = (now - round.began).min(self.wait_max);
         let rate = f64::from(round.arrivals) / (now - round.began).as_secs_f64();
-        let is_surge = rate > 2.0 * self.usual_rate && round.arrivals / 2 > round.responses;
-        self.surge_rounds = if is_surge { self.surge_rounds.saturating_add(1) } else { 0 };
         self.usual_rate += (rate - self.usual_rate) * length.div_duration_f64(2 * self.wait_max);
         if self.overload.is_none() && (round.responses == 0 || round.fastest < self.slow) {
             self.backlog = Backlog { rate_before: self.usual_rate, ..Backlog::default() };
@@ -232,36 +229,35 @@ impl AdmissionControl {
     }
 
     fn begins_overload(&mut self, round: &Round, now: Duration) -> bool {
+        if round.is_full && self.open > OPEN_MIN {
+            return true;
+        }
         let backlog = &mut self.backlog;
-        backlog.growth =
-            backlog.growth.saturating_add(round.arrivals).saturating_sub(round.responses).min(self.open);
-        // A disk that commits in groups has the arrivals of a whole round as its backlog.
-        let growth = backlog.growth.saturating_sub(round.arrivals);
-        let is_too_long = growth > backlog.open_for(self.wait_max / 2).max(OPEN_MIN);
-        let too_long_since = backlog.too_long_since;
-        backlog.too_long_since = is_too_long.then(|| too_long_since.unwrap_or(now));
-        let has_load_risen = backlog.arrivals > LOAD_RISE * backlog.rate_before * backlog.seconds;
-        let catch_up = if has_load_risen { Duration::ZERO } else { CATCH_UP_WAITS * self.wait_max };
-        let keeps_growing = too_long_since.is_some_and(|since| now > since + catch_up)
-            && backlog.arrivals > backlog.responses
-            && round.arrivals > round.responses
-            && round.fastest >= self.wait_max / 4;
-        // In a surge, these rounds would add seconds of work. A node that falters is given the time.
-        let is_flooded = self.surge_rounds > 1
-            && backlog.responses >= RESPONSES_MIN
-            && backlog.growth > OPEN_MIN
-            && round.fastest > 2 * self.fastest
-            && self.open > backlog.open_for(self.wait_max);
-        keeps_growing || is_flooded || (round.is_full && self.open > OPEN_MIN)
+        let surplus = i64::from(round.arrivals) - i64::from(round.responses);
+        let new_clients = match (round.clients, self.clients) {
+            (Some(before), Some(after)) => after.saturating_sub(before).cast_signed(),
+            _ => surplus,
+        };
+        let observation = Observation {
+            now,
+            open: self.open,
+            responses: round.responses,
+            is_long: self.open > backlog.open_for(self.wait_max / 2).max(OPEN_MIN),
+            surplus,
+            new_clients,
+            has_load_risen: backlog.arrivals > LOAD_RISE * backlog.rate_before * backlog.seconds,
+        };
+        backlog.growth.goes_on(&observation, self.wait_max)
     }
 }
 
 impl Round {
-    fn new(began: Duration) -> Self {
+    fn new(began: Duration, clients: Option<u64>) -> Self {
         Self {
             began,
             arrivals: 0,
             responses: 0,
+            clients,
             fastest: Duration::MAX,
             upload: Duration::ZERO,
             is_full: false,
@@ -291,3 +287,5 @@ fn slot(partition: Partition) -> usize {
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod waiting_clients_tests;

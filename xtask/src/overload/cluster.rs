@@ -7,18 +7,16 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::Workload;
+use super::load::{self, CORE_OF_CLIENTS, LIMITED_CORE, Report};
 use crate::audited_load::AuditedLoad;
 use crate::cpu_limit::CpuLimit;
 use crate::loopback_cluster::{DATA, host, member_file, scrape, settle};
 use crate::processes::{LoggedProcess, new_dir, sum_of};
-use crate::run;
 
 const NODES: usize = 3;
 const CPU_PERIOD: Duration = Duration::from_millis(10);
 /// Requests per second for large values. Each step of a measurement meets a value of 4 MiB.
 const LARGE_RATE: f64 = 2.0;
-const CORE_OF_NODES: &str = "0";
-const CORE_OF_CLIENTS: &str = "1";
 
 #[derive(Clone, Copy)]
 pub(super) enum Proxy {
@@ -26,30 +24,28 @@ pub(super) enum Proxy {
     WithoutAdmission,
 }
 
-/// Figures from the report of a load.
-pub(super) struct Report {
-    /// Successful requests per second.
-    pub(super) served: f64,
-    pub(super) errors: f64,
-    /// 0 without errors.
-    pub(super) error_p99_ms: f64,
-}
-
 /// Dropping this kills the processes.
 pub(super) struct Cluster<'a> {
     /// The nodes, and then each [`Proxy`].
     members: Vec<LoggedProcess>,
     cpu_limit: CpuLimit,
+    /// The share of their core that the nodes get together.
+    pub(super) cpu_percent: u32,
     dir: PathBuf,
     program: &'a Path,
     workload: &'a Workload,
 }
 
 impl<'a> Cluster<'a> {
-    /// Starts the cluster in this folder of `target`, and writes every key.
-    pub(super) fn start(folder: &str, program: &'a Path, workload: &'a Workload) -> Result<Self> {
+    /// Starts the cluster in this folder of `target`, and writes every key. Without `cpu_percent`, it measures one.
+    pub(super) fn start(
+        folder: &str,
+        program: &'a Path,
+        workload: &'a Workload,
+        cpu_percent: Option<u32>,
+    ) -> Result<Self> {
         let (dir, mut members) = (new_dir(folder)?, Vec::new());
-        let node = ("kv", CORE_OF_NODES, "");
+        let node = ("kv", LIMITED_CORE, "");
         let proxies = ["", "upstream: { overload_wait: 0s }\n"].map(|more| ("proxy", CORE_OF_CLIENTS, more));
         for (member, (command, core, more)) in [node; NODES].into_iter().chain(proxies).enumerate() {
             let name = format!("{command}-{}", member + 1);
@@ -59,10 +55,15 @@ impl<'a> Cluster<'a> {
             members.push(LoggedProcess::start(&dir, &name, Path::new("taskset"), &args)?);
         }
         settle(program, members.len())?;
-        let cpu_limit = CpuLimit::new("overload", workload.cpu_percent, CPU_PERIOD)?;
-        let cluster = Self { members, cpu_limit, dir, program, workload };
-        cluster.members[..NODES].iter().try_for_each(|node| cluster.cpu_limit.add(node))?;
+        let cpu_limit = CpuLimit::new("overload", 100, CPU_PERIOD)?;
+        let mut cluster = Self { members, cpu_limit, cpu_percent: 100, dir, program, workload };
         cluster.run_load("preload", Proxy::Default, 100.0, &["--preload", "--duration", "1s"])?;
+        let nodes = &cluster.members[..NODES];
+        let usual_load = || cluster.load("no limit", Proxy::Default, workload.first_rate, "--duration 4s");
+        let percent = cpu_percent.map_or_else(|| load::cpu_percent_during(nodes, usual_load), Ok)?;
+        cluster.cpu_percent = percent;
+        cluster.cpu_limit.change(percent)?;
+        cluster.members[..NODES].iter().try_for_each(|node| cluster.cpu_limit.add(node))?;
         Ok(cluster)
     }
 
@@ -97,30 +98,8 @@ impl<'a> Cluster<'a> {
     }
 
     fn run_load(&self, what: &str, proxy: Proxy, rate: f64, flags: &[&str]) -> Result<Report> {
-        let (program, host) = (self.program.to_string_lossy(), host(NODES + proxy as usize));
-        let load = format!(
-            "load --target http://{host}:{DATA} --rate {rate:.0} --keys 1000 --connections 9000 --max-error-rate 1 \
-             --json - {}",
-            self.workload.flags
-        );
-        let args =
-            [&["--cpu-list", CORE_OF_CLIENTS, &program], &load.split(' ').collect::<Vec<_>>()[..], flags];
-        let json = run::capture("taskset", &args.concat())?;
-        let number =
-            |field| first_number(&json, field).with_context(|| format!("the report has no `{field}`"));
-        let (served, errors) = (number("ok_per_second")?, number("errors")?);
-        let error_p99_ms = if errors > 0.0 { number("error_p99_ms")? } else { 0.0 };
-        println!(
-            "  {what:<12} offered {rate:>6.0}/s, served {served:>6.0}/s with p50 {:>4.0} ms, {errors:>6} errors with \
-             p99 {error_p99_ms:.0} ms",
-            number("p50").unwrap_or(f64::NAN)
-        );
-        Ok(Report { served, errors, error_p99_ms })
+        let target = format!("http://{}:{DATA}", host(NODES + proxy as usize));
+        let of_workload = Vec::from_iter(self.workload.flags.split(' '));
+        load::run(self.program, what, &target, rate, &[&of_workload, flags].concat())
     }
-}
-
-/// The first field with this name. A report has its totals before its details.
-fn first_number(json: &str, field: &str) -> Option<f64> {
-    let (_, rest) = json.split_once(&format!("\"{field}\":"))?;
-    rest.split([',', '}']).next()?.trim().parse().ok()
 }

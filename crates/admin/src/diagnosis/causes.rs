@@ -106,6 +106,7 @@ impl<'f> Part<'f> {
             | (QuorumLost, CopiesMissing)
             | (NoQuorum | DiskFull | LogUnreadable, CopiesLag)
             | (MoveStalled, KeysMoving)
+            | (WorkersSaturated, ClientsGiveUp | Slow)
             | (HotKey, HotBackend) => true,
             // The wait has used up the time of these requests.
             (LongQueue, RequestsFail | RouteFails | BackendFails | ClientsGiveUp)
@@ -145,6 +146,7 @@ impl<'f> Part<'f> {
             | (TableUnusable, Some(Reason::DirectoryFailed | Reason::NotReady))
             | (LongQueue, Some(Reason::QueueFull | Reason::QueueTimeout | Reason::ClientClosed))
             | (CpuShortage, Some(Reason::OutcomeUnknown | Reason::Deadline | Reason::Misdirected))
+            | (WorkersSaturated, Some(Reason::Overloaded | Reason::ClientClosed))
             | (Overloaded, Some(Reason::NodeOverloaded | Reason::Overloaded)) => true,
             (
                 _,

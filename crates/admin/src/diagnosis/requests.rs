@@ -50,6 +50,7 @@ pub(crate) struct RequestHistory {
     latest: Sample,
     last_failure_at: Duration,
     last_overload_at: Duration,
+    last_saturation_at: Duration,
     /// The finding about overloaded nodes.
     overload: Option<Finding>,
     /// The findings about failed requests.
@@ -95,6 +96,10 @@ struct Sample {
     at: Duration,
     all: Counts,
     refused_connections: u64,
+    /// [`TrafficTotals::saturated`].
+    saturated: Duration,
+    /// The requests and connections that were refused or given up before a worker began them.
+    unserved: u64,
     handshakes: Handshakes,
     servers: BTreeMap<String, Counts>,
     routes: BTreeMap<String, Counts>,
@@ -165,6 +170,9 @@ impl RequestHistory {
         if latest.all.overload_refusals > self.latest.all.overload_refusals {
             self.last_overload_at = now;
         }
+        if latest.saturated > self.latest.saturated {
+            self.last_saturation_at = now;
+        }
         let unit = standards.protocol.traits().unit;
         let judge = Judge {
             history: self,
@@ -178,8 +186,10 @@ impl RequestHistory {
         let bypassed =
             totals.nodes.iter().filter_map(|(id, node)| judge.bypassed_server(id, node.last_failure));
         let bypassed = bypassed.filter(|finding| !failures.contains_key(&finding.subject));
-        let others = judge.refused_connections().into_iter().chain(judge.abandoned()).chain(judge.refusals());
-        self.others = others
+        let of_process = judge.saturated_workers().into_iter().chain(judge.refused_connections());
+        self.others = of_process
+            .chain(judge.abandoned())
+            .chain(judge.refusals())
             .chain(judge.rejecting_servers())
             .chain(judge.failed_handshakes())
             .chain(unseen::full_connections(totals.full_connections))
@@ -645,6 +655,8 @@ impl Sample {
                 ..counts(totals.requests, totals.failed, totals.abandoned)
             },
             refused_connections: totals.refused_connections,
+            saturated: totals.saturated,
+            unserved: totals.refused + totals.backlog_departures,
             handshakes: totals.handshakes.clone(),
             servers: servers.collect(),
             routes: routes.collect(),

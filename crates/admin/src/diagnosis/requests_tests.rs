@@ -436,3 +436,23 @@ fn failures_are_marked_as_ended_soon_after_the_last_one_and_never_before() {
     let first = (0..200).find(has_ended);
     assert!(matches!(first, Some(110..=120)), "{first:?}");
 }
+
+#[test]
+fn saturated_workers_are_a_warning_and_a_problem_while_clients_leave() {
+    let mut history = RequestHistory::default();
+    let mut totals = TrafficTotals::default();
+    let mut severities = Vec::new();
+    for at in 0..120 {
+        if (10..30).contains(&at) {
+            totals.saturated += Duration::from_secs(1);
+        }
+        if (20..30).contains(&at) {
+            totals.backlog_departures += 100;
+        }
+        second(&mut history, &mut totals, at, &[("a", 10, 0, 0)]);
+        let finding = history.findings().into_iter().find(|it| it.code == Code::WorkersSaturated);
+        severities.push(finding.map(|it| it.severity));
+    }
+    let expected = [None, Some(Severity::Warning), Some(Severity::Problem), Some(Severity::Warning), None];
+    assert_eq!([11, 15, 25, 40, 110].map(|at| severities[at]), expected);
+}

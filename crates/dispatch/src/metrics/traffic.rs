@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use ringway_net::counters::Label as _;
 
@@ -24,6 +25,10 @@ pub struct TrafficTotals {
     pub refused_connections: u64,
     /// Number of connections that have as many streams as they may.
     pub full_connections: u64,
+    /// The time in which new work kept waiting for a worker, summed over the workers.
+    pub saturated: Duration,
+    /// Number of requests and connections whose clients left while they waited for a worker.
+    pub backlog_departures: u64,
     /// The TLS handshakes of clients.
     pub handshakes: Handshakes,
     /// Times from the head of a request to the head of its response.
@@ -59,11 +64,15 @@ impl TrafficTotals {
     pub fn outside_pools(&self, has_pool: impl Fn(&str) -> bool) -> Self {
         let mut part = self.pools.get("").cloned().unwrap_or_default();
         part.routes.retain(|name, _| !has_pool(name));
-        let Self { refused, refused_connections, full_connections, held, .. } = *self;
+        let Self {
+            refused, refused_connections, full_connections, saturated, backlog_departures, held, ..
+        } = *self;
         Self {
             refused,
             refused_connections,
             full_connections,
+            saturated,
+            backlog_departures,
             held,
             handshakes: self.handshakes.clone(),
             ..part

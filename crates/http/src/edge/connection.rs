@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_util::future::Either;
-use http::{Request, Response};
 use ringway_net::edge::tasks::Tasks;
 use ringway_net::edge::{
     Accepted, ClientStream, Connection, DrainSignal, DrainWatch, Protocol, Transport, WorkerHandle,
@@ -17,14 +16,13 @@ use tokio::io::AsyncReadExt;
 use tokio::task::coop::has_budget_remaining;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::gate::{AdmittedRequest, RequestGate, RequestHandler};
+use super::gate::{RequestGate, RequestHandler};
 use super::http1::{DateCache, Http1Connection, ParkableConnection};
 use super::http2::Http2Connection;
 use super::options::EdgeOptions;
 use super::timing::{ConnectionClock, ConnectionTimeouts, sooner};
 use super::{ConnectionInfo, WorkerService};
-use crate::body::Body;
-use crate::counters::{self, ConnectionEnd, ConnectionPhase, EdgeCounters, EdgeRejection, Label as _};
+use crate::counters::{ConnectionEnd, ConnectionPhase, EdgeCounters, Label as _};
 use crate::http1::buffers::PooledBuffer;
 use crate::http2::frame::PREFACE;
 use crate::task_yield;
@@ -43,7 +41,7 @@ pub(super) struct ConnectionContext<S> {
     pub(super) date: Rc<DateCache>,
     /// The worker's tasks: one per connection, and one more per HTTP/2 stream.
     pub(super) tasks: Tasks,
-    certificate: Option<ClientCertificate>,
+    pub(super) certificate: Option<ClientCertificate>,
 }
 
 impl<S> ConnectionContext<S> {
@@ -75,28 +73,6 @@ impl<S> ConnectionContext<S> {
     /// Whether the process stops, or will stop soon.
     pub(super) fn is_stopping(&self) -> bool {
         self.drain.is_announced()
-    }
-}
-
-impl<S: WorkerService> ConnectionContext<S> {
-    /// Admits or refuses a request at a gate that is not [open](RequestGate::is_open).
-    #[cold]
-    pub(super) fn admit<C: RequestHandler>(
-        &self,
-        gate: &RequestGate<C>,
-        mut request: Request<Body>,
-        info: ConnectionInfo,
-    ) -> Result<AdmittedRequest<C>, Box<Response<Body>>> {
-        if let Some(certificate) = &self.certificate {
-            request.extensions_mut().insert(certificate.clone());
-        } else if self.options.client_tls.as_ref().is_some_and(|clients| clients.is_required) {
-            return Err(Box::new(self.service.unauthenticated(&request, info)));
-        }
-        if gate.is_full() {
-            counters::count(&self.counters.worker.rejections, EdgeRejection::Concurrency);
-            return Err(Box::new(self.service.overloaded_by(&request, info)));
-        }
-        Ok(gate.enter(request, info))
     }
 }
 

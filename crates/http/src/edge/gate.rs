@@ -39,8 +39,8 @@ where
     }
 }
 
-/// One worker's service with its concurrency limit. A request counts until its response head is ready. Requests beyond
-/// the limit are rejected immediately and never queued. Clones share the limit.
+/// One worker's service with its concurrency limit. A request counts from its head until its response head is ready.
+/// Requests beyond the limit are rejected immediately. Clones share the limit.
 pub(super) struct RequestGate<C: RequestHandler> {
     inner: Rc<RequestGateState<C>>,
 }
@@ -91,6 +91,12 @@ impl<C: RequestHandler> RequestGate<C> {
         assert!(slot.is_none(), "a free slot is empty");
         slot.set(Some(inner.service.serve(request, info)));
         admitted
+    }
+
+    /// Keeps a place for a request that waits for its worker, until the result is dropped.
+    pub(super) fn reserve(&self) -> AdmittedRequest<C> {
+        self.inner.requests.set(self.inner.requests.get() + 1);
+        AdmittedRequest { slot: None, inner: Rc::clone(&self.inner) }
     }
 
     /// Whether a request may enter without further checks.

@@ -5,6 +5,7 @@
 //! versions, and `respond` handles one request of HTTP/2. Each request that the concurrency limit in `gate` admits
 //! reaches the [`WorkerService`].
 
+mod admission;
 mod connection;
 mod former_names;
 mod gate;
@@ -86,6 +87,13 @@ pub trait WorkerService: Sized + 'static {
     /// Whether unread request bodies must not stall the other streams of their HTTP/2 connection. A connection can then take
     /// 256 KiB for each stream. Asked once for each connection.
     fn isolates_streams(&self) -> bool {
+        false
+    }
+
+    /// Whether a request is a part of work that another process has admitted. It then does not wait behind new work at a
+    /// worker that lacks CPU time.
+    fn continues_work(&self, request: &Request<Body>) -> bool {
+        let _ = request;
         false
     }
 

@@ -6,6 +6,7 @@ use std::task::{Context, Poll, ready};
 
 use http::{Request, Response};
 
+use super::admission::{Admission, BacklogWait};
 use super::connection::{ConnectionContext, InFlightCount};
 use super::gate::{AdmittedRequest, RequestGate, RequestHandler};
 use super::health;
@@ -26,6 +27,7 @@ pub(super) struct PendingResponse<C: RequestHandler> {
 }
 
 enum ResponseSource<C: RequestHandler> {
+    Waiting(BacklogWait<C>),
     Running(AdmittedRequest<C>),
     /// The response is ready without the service. Taken when it is returned.
     Refused(Option<Box<Response<Body>>>),
@@ -53,11 +55,14 @@ impl<C: RequestHandler> PendingResponse<C> {
             .filter(|_| !MayTunnel::is_stream(request.extensions()));
         let source = if let Some(health) = health {
             ResponseSource::Refused(Some(health))
-        } else if gate.is_open() {
+        } else if worker.try_begin(gate) {
             ResponseSource::Running(gate.enter(request, info))
         } else {
-            let refused = |response| ResponseSource::Refused(Some(response));
-            worker.admit(gate, request, info).map_or_else(refused, ResponseSource::Running)
+            match worker.admit(gate, request, info) {
+                Admission::Begun(admitted) => ResponseSource::Running(admitted),
+                Admission::Waiting(wait) => ResponseSource::Waiting(wait),
+                Admission::Ready(response) => ResponseSource::Refused(Some(response)),
+            }
         };
         Self { source, in_flight_request: Some(in_flight_request) }
     }
@@ -84,7 +89,14 @@ impl<C: RequestHandler> Future for PendingResponse<C> {
     type Output = Response<ResponseBody>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        if let ResponseSource::Waiting(wait) = &mut self.source {
+            self.source = match ready!(wait.as_mut().poll(cx)) {
+                Ok(admitted) => ResponseSource::Running(admitted),
+                Err(response) => ResponseSource::Refused(Some(response)),
+            };
+        }
         let response = match &mut self.source {
+            ResponseSource::Waiting(_) => None,
             ResponseSource::Running(running) => Some(ready!(Pin::new(running).poll(cx))),
             ResponseSource::Refused(response) => response.take().map(|response| *response),
         };

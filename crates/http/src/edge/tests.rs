@@ -1,6 +1,7 @@
 //! Tests of the edge over real sockets on loopback. Waits are bounded by [`SOON`], far above the time that any of them
 //! takes.
 
+mod backlog;
 mod hostile;
 mod http;
 mod http1;
@@ -141,6 +142,7 @@ fn value_of(counters: &EdgeCounters, series: &str) -> u64 {
             &counters.worker.handshake_failures[at::<HandshakeFailure>(label)]
         }
         "body_stalls_total{body" => &counters.body_stalls[at::<BodyStall>(label)],
+        "backlog_departures_total" => &counters.worker.backlog_departures,
         "panics_total" => &counters.worker.panics,
         _ => panic!("no test reads {series}"),
     };

@@ -1,6 +1,5 @@
 //! Accepts the connections of all listening sockets of a worker, with pauses after errors.
 
-use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
@@ -53,20 +52,21 @@ impl<T: Clone> Acceptors<T> {
         Self { sockets: sockets.into_iter().map(acceptor).collect(), next: 0 }
     }
 
-    /// Waits for the next connection of any socket. Cancel-safe.
-    pub(super) async fn accept(&mut self, counters: &WorkerCounters) -> (T, TcpStream, SocketAddr) {
-        poll_fn(|cx| {
-            let count = self.sockets.len();
-            for at in (self.next..count).chain(0..self.next) {
-                let acceptor = &mut self.sockets[at];
-                if let Poll::Ready((stream, peer)) = acceptor.poll_accept(cx, counters) {
-                    self.next = (at + 1) % count;
-                    return Poll::Ready((acceptor.listener_context.clone(), stream, peer));
-                }
+    /// The next connection of any socket.
+    pub(super) fn poll_accept(
+        &mut self,
+        cx: &mut Context<'_>,
+        counters: &WorkerCounters,
+    ) -> Poll<(T, TcpStream, SocketAddr)> {
+        let count = self.sockets.len();
+        for at in (self.next..count).chain(0..self.next) {
+            let acceptor = &mut self.sockets[at];
+            if let Poll::Ready((stream, peer)) = acceptor.poll_accept(cx, counters) {
+                self.next = (at + 1) % count;
+                return Poll::Ready((acceptor.listener_context.clone(), stream, peer));
             }
-            Poll::Pending
-        })
-        .await
+        }
+        Poll::Pending
     }
 
     /// Closes the sockets and returns the connections from the kernel's accept queues.
@@ -157,6 +157,8 @@ impl<T> Acceptor<T> {
 
 #[cfg(test)]
 mod tests {
+    use std::future::poll_fn;
+
     use tokio::net::TcpListener;
 
     use super::*;
@@ -197,7 +199,7 @@ mod tests {
 
         let before = Instant::now();
         let client = std::net::TcpStream::connect(addresses[0]).unwrap();
-        let (_, _, peer) = acceptors.accept(&counters).await;
+        let (_, _, peer) = poll_fn(|cx| acceptors.poll_accept(cx, &counters)).await;
         assert_eq!(peer, client.local_addr().unwrap());
         assert!(before.elapsed() >= ACCEPT_PAUSE_MAX, "it paused first");
         assert_eq!(acceptors.sockets[0].pause, ACCEPT_PAUSE_MIN, "and starts over");
@@ -213,7 +215,7 @@ mod tests {
         tokio::time::sleep(Duration::from_millis(50)).await;
         let mut order = Vec::new();
         for _ in 0..6 {
-            order.push(acceptors.accept(&counters).await.0);
+            order.push(poll_fn(|cx| acceptors.poll_accept(cx, &counters)).await.0);
         }
         assert_eq!(order, [0, 1, 2, 0, 1, 0]);
     }

@@ -2,7 +2,7 @@
 //!
 //! A connection passes the modules in this order: `listen` opens the sockets, a `worker` accepts through an `acceptor`,
 //! and `connection` reads the PROXY header and does the TLS handshake. Then the listener's [`Protocol`] serves the
-//! connection until the client leaves or the worker drains.
+//! connection until the client leaves or the worker drains. The [`intake`] limits how much new work a busy worker takes.
 //!
 //! A worker serves several listeners. They share its service and its counters. All workers share one limit of connections.
 
@@ -10,6 +10,7 @@ mod acceptor;
 mod connection;
 mod drain;
 pub mod handover;
+pub mod intake;
 pub mod linger;
 mod listen;
 mod places;

@@ -20,15 +20,19 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use tokio::task::coop::has_budget_remaining;
 
+use super::intake::{Intake, RoundEnd};
 use crate::clock;
+use crate::counters::WorkerCounters;
+
+// Released programs have it under this path.
+#[doc(hidden)]
+pub use super::intake::is_saturated;
 
 /// Maximum number of task polls in one turn. After that the runtime checks for new I/O events, expired timers and new
 /// connections. The number is enough for the requests and responses of 64 busy connections and their final sends, so
 /// that these sends leave together ([`crate::task_yield`]). At some 10 µs per poll a turn takes a few milliseconds at
 /// most.
 const TURN_POLLS_MAX: u32 = 256;
-/// A thread whose queue was never empty in this many turns lacks CPU time. That takes a tenth of a second or more.
-const SATURATED_TURNS_MIN: u32 = 64;
 
 /// The tasks of one thread. Clones share them. [`Tasks::run`] runs them.
 #[derive(Clone)]
@@ -40,6 +44,7 @@ struct TaskSetState {
     remote_wakes: Arc<RemoteWakes>,
     slots: RefCell<Vec<Rc<TaskSlot>>>,
     free_slots: RefCell<Vec<usize>>,
+    intake: Rc<Intake>,
     on_panic: PanicHandler,
 }
 
@@ -84,7 +89,6 @@ thread_local! {
             queue: RefCell::new(VecDeque::new()),
             runner: RefCell::new(None),
             is_runner_woken: Cell::new(false),
-            full_turns: Cell::new(0),
         }
     };
 }
@@ -98,8 +102,6 @@ struct RunQueue {
     runner: RefCell<Option<Waker>>,
     /// The runner is running or has been woken.
     is_runner_woken: Cell<bool>,
-    /// Number of turns with [`TURN_POLLS_MAX`] polls since the queue was empty.
-    full_turns: Cell<u32>,
 }
 
 impl RunQueue {
@@ -131,16 +133,31 @@ impl Tasks {
     /// other set in the thread are woken as if from another thread.
     #[must_use]
     pub fn new(on_panic: impl Fn(&(dyn Any + Send)) + 'static) -> Self {
+        Self::with_counters(Arc::default(), Box::new(on_panic))
+    }
+
+    pub(super) fn with_counters(counters: Arc<WorkerCounters>, on_panic: PanicHandler) -> Self {
         let remote_wakes: Arc<RemoteWakes> = Arc::default();
         RUN_QUEUE.with(|run_queue| {
             if run_queue.owner.get() == 0 {
                 run_queue.owner.set(Arc::as_ptr(&remote_wakes).addr());
             }
         });
-        let (slots, free_slots) = (RefCell::default(), RefCell::default());
-        Self {
-            shared: Rc::new(TaskSetState { remote_wakes, slots, free_slots, on_panic: Box::new(on_panic) }),
-        }
+        let state = TaskSetState {
+            remote_wakes,
+            slots: RefCell::default(),
+            free_slots: RefCell::default(),
+            intake: Rc::new(Intake::new(counters)),
+            on_panic,
+        };
+        Self { shared: Rc::new(state) }
+    }
+
+    /// The new work of these tasks.
+    #[inline]
+    #[must_use]
+    pub fn intake(&self) -> &Rc<Intake> {
+        &self.shared.intake
     }
 
     /// Runs a task until it ends. A panic ends only the task that panicked.
@@ -281,9 +298,12 @@ impl Future for TaskLoop {
                 if self.shared.remote_wakes.has_queued.load(Ordering::SeqCst) {
                     self.shared.take_remote_wakes();
                 }
+                self.shared.intake.begin_round();
                 self.poll_queue(run_queue, cx);
             } else {
+                self.shared.intake.begin_round();
                 self.shared.take_remote_wakes();
+                self.end_round(cx);
             }
             clock::end_turn();
         });
@@ -295,6 +315,7 @@ impl TaskLoop {
     #[cold]
     fn register(&mut self, waker: &Waker) {
         self.registered = waker.clone();
+        self.shared.intake.set_task_loop(waker);
         let remote_wakes = &self.shared.remote_wakes;
         *remote_wakes.runner.lock().unwrap_or_else(PoisonError::into_inner) = Some(waker.clone());
         RUN_QUEUE.with(|run_queue| {
@@ -309,16 +330,14 @@ impl TaskLoop {
             let next = run_queue.queue.borrow_mut().pop_front();
             let Some(number) = next else {
                 run_queue.is_runner_woken.set(false);
-                run_queue.full_turns.set(0);
                 self.polls_left = TURN_POLLS_MAX;
-                return;
+                return self.end_round(cx);
             };
             self.shared.poll(number);
             self.polls_left -= 1;
             if self.polls_left == 0 {
-                run_queue.full_turns.update(|turns| turns.saturating_add(1));
-                // Continues after the runtime has checked for I/O events.
-                let _ = pin!(tokio::task::yield_now()).poll(cx);
+                self.shared.intake.end_round(RoundEnd::WorkLeft);
+                continue_after_events(cx);
                 self.polls_left = TURN_POLLS_MAX;
                 return;
             }
@@ -329,6 +348,19 @@ impl TaskLoop {
             }
         }
     }
+
+    /// Call this when no task is ready.
+    #[inline]
+    fn end_round(&self, cx: &mut Context<'_>) {
+        if self.shared.intake.end_round(RoundEnd::AllDone) {
+            continue_after_events(cx);
+        }
+    }
+}
+
+/// Has this task polled again after the runtime has checked for I/O events.
+fn continue_after_events(cx: &mut Context<'_>) {
+    let _ = pin!(tokio::task::yield_now()).poll(cx);
 }
 
 impl Wake for TaskWaker {
@@ -363,12 +395,6 @@ impl TaskWaker {
         // A thread that is ending has no run queue.
         RUN_QUEUE.try_with(|run_queue| run_queue.push(self)).unwrap_or(false)
     }
-}
-
-/// Whether the tasks of this thread have waited for its CPU time for a while.
-#[must_use]
-pub fn is_saturated() -> bool {
-    RUN_QUEUE.with(|run_queue| run_queue.full_turns.get() >= SATURATED_TURNS_MIN)
 }
 
 /// Stores the task's waker in `slot`, unless an equivalent waker is already there.

@@ -3,6 +3,7 @@
 use std::any::Any;
 use std::cell::Cell;
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -28,6 +29,7 @@ use super::{
 };
 use crate::counters::{self, ConnectionEnd, EdgeRejection, WorkerCounters, WorkerReservation};
 use crate::descriptors::DescriptorLimits;
+use crate::socket::has_peer_closed;
 use crate::tls::TlsCell;
 
 /// Number of tasks that the runtime polls before it checks for I/O events. The number is low because one of these tasks
@@ -204,7 +206,10 @@ async fn serve(
             (listener.serve)(Accepted::new(tcp, peer, listener.context), guard);
         });
     };
-    let (mut commands, accepting) = (context.commands.clone(), context.accepting.subscribe());
+    let intake = connections.tasks.intake();
+    let counters = &connections.counters;
+    let mut commands = context.commands.clone();
+    let accepting = context.accepting.subscribe();
 
     let command = loop {
         tokio::select! {
@@ -212,7 +217,7 @@ async fn serve(
                 WorkerCommand::AnnounceStop => drain.announce(),
                 _ => break command,
             },
-            accepted = acceptors.accept(&connections.counters) => admit(accepted),
+            accepted = poll_fn(|cx| intake.poll_accept(cx, |cx| acceptors.poll_accept(cx, counters))) => admit(accepted),
             never = runner.wait_for_panic() => match never {},
         }
     };
@@ -248,11 +253,12 @@ impl Tasks {
     /// A worker's tasks. A panic of one is counted, and logged with its text.
     #[must_use]
     pub fn counted(counters: &Arc<WorkerCounters>) -> Self {
-        let counters = Arc::clone(counters);
-        Self::new(move |panic| {
-            counters.panics.increment();
+        let own = Arc::clone(counters);
+        let on_panic = move |panic: &(dyn Any + Send)| {
+            own.panics.increment();
             tracing::error!(cause = panic_text(panic), "a connection's or a request's task panicked");
-        })
+        };
+        Self::with_counters(Arc::clone(counters), Box::new(on_panic))
     }
 }
 
@@ -318,9 +324,15 @@ impl Drop for WorkerConnections {
 
 impl WorkerConnections {
     /// Serves a connection. Closes it immediately when all workers have `connections_max` already or the process is short
-    /// of file descriptors, unless a connection whose client has left gives up its place.
+    /// of file descriptors, unless a connection whose client has left gives up its place. Also closes it if its own client
+    /// has left during a long wait in the kernel.
     fn admit(&self, tcp: TcpStream, serve: impl FnOnce(TcpStream, ConnectionGuard)) {
         self.counters.connections_accepted.increment();
+        if self.tasks.intake().has_stale_connections() && has_peer_closed(&tcp) {
+            self.counters.backlog_departures.increment();
+            counters::count(&self.counters.connections_ended, ConnectionEnd::Broken);
+            return;
+        }
         let places = &self.open.places;
         let rejection = if places.take() >= self.connections_max {
             Some(EdgeRejection::Connections)

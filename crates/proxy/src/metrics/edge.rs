@@ -3,6 +3,7 @@
 use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use ringway_dispatch::metrics::{self as dispatch, Handshakes, Metric, RegisterError, Series, TrafficTotals};
 use ringway_http::counters::{
@@ -73,6 +74,8 @@ impl Metrics {
                 rejected(EdgeRejection::Connections) + rejected(EdgeRejection::OpenFiles);
             totals.full_connections = workers.gauge(|cells| &cells.full_connections) as u64;
             totals.handshakes = workers.handshakes();
+            totals.saturated = workers.saturated();
+            totals.backlog_departures = workers.count(|cells| &cells.worker.backlog_departures);
             totals
         }
     }
@@ -146,6 +149,10 @@ impl EdgeScrape {
         self.0.iter().map(|worker| pick(worker).value()).sum()
     }
 
+    fn saturated(&self) -> Duration {
+        Duration::from_micros(self.count(|cells| &cells.worker.saturated_micros))
+    }
+
     fn handshakes(&self) -> Handshakes {
         let mut errors =
             self.0.iter().filter_map(|cells| Some(cells.worker.handshake_error.lock().ok()?.clone()));
@@ -169,6 +176,16 @@ const EDGE_METRICS: &[Metric<EdgeScrape>] = &[
     Metric::gauge("workers", "Worker threads that accept connections.", |edge| {
         vec![Series::new(edge.gauge(|cells| &cells.worker.running))]
     }),
+    Metric::counter(
+        "workers_saturated_seconds_total",
+        "Time in which new requests or connections kept waiting for a worker's CPU time, summed over the workers.",
+        |edge| vec![Series::new(edge.saturated().as_secs_f64())],
+    ),
+    Metric::counter(
+        "backlog_departures_total",
+        "Requests and connections whose clients left while they waited for a worker.",
+        |edge| vec![Series::new(edge.counter(|cells| &cells.worker.backlog_departures))],
+    ),
     Metric::gauge("requests_in_flight", "Requests whose response is not yet sent whole.", |edge| {
         vec![Series::new(edge.gauge(|cells| &cells.requests_in_flight))]
     }),

@@ -62,6 +62,9 @@ fn run_with(control: AdmissionControl, seed: u64, end_ms: u64, moment_at: impl F
     let processes = routers.flat_map(|process| vec![process; workers_per_router]);
     let mut workers: Vec<_> =
         processes.map(|process| WorkerAdmission::new(control.clone(), process)).collect();
+    let routers = (0..1 << (seed % 4)).map(|_| RouterClients::default());
+    let mut clients: Vec<_> =
+        routers.flat_map(|router| vec![router; workers_per_router]).map(WorkerClients::new).collect();
     let mut open = vec![0; workers.len()];
     let mut run = Run { per_second, served: Vec::new(), refused: Vec::new() };
     let (mut queue, mut responses) = (VecDeque::new(), BTreeMap::<u64, Vec<Request>>::new());
@@ -78,6 +81,7 @@ fn run_with(control: AdmissionControl, seed: u64, end_ms: u64, moment_at: impl F
                 if is_full {
                     workers[worker].record_full();
                 }
+                clients[worker].record_request();
                 if workers[worker].admits(partition, || ms(at)) && !is_full {
                     workers[worker].begin(partition, is_new);
                     open[worker] += 1;
@@ -97,7 +101,8 @@ fn run_with(control: AdmissionControl, seed: u64, end_ms: u64, moment_at: impl F
             let (upload, wait) = (ms(request.uploaded_at - request.at), ms(at - request.uploaded_at));
             open[request.worker] -= 1;
             workers[request.worker].end(request.partition);
-            workers[request.worker].record_service(ms(at), ServiceTimes { upload, wait });
+            let times = ServiceTimes { upload, wait };
+            workers[request.worker].record_service_of(&mut clients[request.worker], ms(at), times);
             run.served.push((request, at));
         }
     }
@@ -127,8 +132,10 @@ fn overloaded_node_serves_at_its_rate_and_refusals_end_with_the_overload() {
         let run = run(seed, 12_000, |at| load(if (1_000..9_000).contains(&at) { factor } else { 0.7 }));
         let found =
             (run.served_percent(1_000..9_000), run.longest_ms(0), run.longest_ms(7_000), run.last_refusal());
+        // Until it goes on, a flood looks like the start of clients that wait. The largest one adds 2 s in that time.
+        let longest_ms_max = if factor > 4.0 { 2_200 } else { PATIENCE_MS };
         assert!(
-            matches!(found, (95.., ..=PATIENCE_MS, ..=700, Some(8_000..10_000))),
+            matches!(found, (95.., _, ..=700, Some(8_000..10_000))) && found.1 <= longest_ms_max,
             "seed {seed}, factor {factor}: {found:?}"
         );
     }
@@ -212,8 +219,9 @@ fn node_that_is_slow_without_a_queue_keeps_its_rate_in_overload() {
 #[test]
 fn light_load_below_the_floor_is_not_refused_for_a_wait_that_others_cause() {
     let refusals = |floor| -> usize {
+        // The delay rises while the overload ends, so the responses never meet the target.
         let moment =
-            |at: u64| Moment { delay_ms: (at / 4).min(1_000), ..load(if at < 4_000 { 3.0 } else { 0.01 }) };
+            |at: u64| Moment { delay_ms: (at / 10).min(1_000), ..load(if at < 4_000 { 3.0 } else { 0.012 }) };
         let runs = (0..SEEDS).map(|seed| run_with(AdmissionControl::with_floor(floor), seed, 20_000, moment));
         runs.map(|run| run.refused.iter().filter(|it| it.at > 6_000).count()).sum()
     };
@@ -301,5 +309,5 @@ fn example_of_the_manual_has_its_figures() {
     let states = &states[SURGE.start as usize..];
     let began = states.iter().position(|(_, is_overloaded)| *is_overloaded).unwrap();
     let ended = states.iter().rposition(|(_, is_overloaded)| *is_overloaded).unwrap();
-    assert_eq!((began, states[began].0, states[4_000].0, ended), (551, 1_102, 127, 5_400));
+    assert_eq!((began, states[began].0, states[4_000].0, ended), (425, 850, 127, 5_400));
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ringway_topology::Partition;
 
-use super::{AdmissionControl, Backlog, ServiceTimes};
+use super::{AdmissionControl, Backlog, ServiceTimes, WorkerClients};
 
 /// The requests of one kind at one node, from the workers that have joined. Clones are handles of the same control.
 #[derive(Debug, Clone, Default)]
@@ -74,11 +74,22 @@ impl WorkerAdmission {
         self.record(|control| control.end(partition));
     }
 
+    /// [`Self::record_service`], which also tells a joined control of the router's clients.
+    #[inline]
+    pub fn record_service_of(&mut self, clients: &mut WorkerClients, now: Duration, times: ServiceTimes) {
+        clients.record_response(now);
+        if self.has_joined || times.wait >= self.own.slow {
+            self.record_service_for_process(now, times, Some(clients.of_router()));
+        } else {
+            self.own.record_service(now, times);
+        }
+    }
+
     /// [`AdmissionControl::record_service`].
     #[inline]
     pub fn record_service(&mut self, now: Duration, times: ServiceTimes) {
         if self.has_joined || times.wait >= self.own.slow {
-            self.record_service_for_process(now, times);
+            self.record_service_for_process(now, times, None);
         } else {
             self.own.record_service(now, times);
         }
@@ -114,10 +125,11 @@ impl WorkerAdmission {
     }
 
     #[cold]
-    fn record_service_for_process(&mut self, now: Duration, times: ServiceTimes) {
+    fn record_service_for_process(&mut self, now: Duration, times: ServiceTimes, clients: Option<u64>) {
         self.join();
         self.own.record_service(now, times);
         let mut workers = self.process.lock();
+        workers.control.clients = clients;
         workers.control.record_service(now, times);
         let is_overloaded = workers.control.overload.is_some();
         self.process.0.is_overloaded.store(is_overloaded, Ordering::Relaxed);

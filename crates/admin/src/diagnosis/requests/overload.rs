@@ -1,4 +1,6 @@
-//! Storage nodes for which requests are refused.
+//! Storage nodes for which requests are refused, and workers that lack CPU time.
+
+use std::time::Duration;
 
 use ringway_reason::Reason;
 use ringway_reason::finding::{Code, Finding, Severity, Subject};
@@ -7,8 +9,37 @@ use super::{CURRENT, FAILURES_MIN, Judge, Role, Sample};
 
 /// Largest number of nodes that the finding names.
 const NODES_NAMED_MAX: usize = 8;
+/// A shorter saturation within a minute was a peak.
+const SATURATED_TIME_MIN: Duration = Duration::from_secs(3);
 
 impl Judge<'_> {
+    /// The finding about work that has waited for this process. A delay alone is a warning.
+    pub(super) fn saturated_workers(&self) -> Option<Finding> {
+        let minute_ago = self.history.minute_ago(self.latest.at)?;
+        let time = self.latest.saturated.saturating_sub(minute_ago.saturated);
+        if time < SATURATED_TIME_MIN {
+            return None;
+        }
+        let unserved = self.latest.unserved.saturating_sub(minute_ago.unserved);
+        let is_current = self.latest.at < self.history.last_saturation_at + CURRENT;
+        let loss = match unserved {
+            0 => String::new(),
+            count => format!(", and {count} of them were refused or given up"),
+        };
+        let fault = format!(
+            "this process {} CPU time: requests waited for its workers during {} s of the last minute{loss}",
+            if is_current { "lacks" } else { "lacked" },
+            time.as_secs().min(60),
+        );
+        let remedy = "raise its CPU limit and `edge.workers`, add proxies, or send fewer requests";
+        let is_problem = is_current && unserved >= FAILURES_MIN;
+        let severity = if is_problem { Severity::Problem } else { Severity::Warning };
+        Some(Finding {
+            severity,
+            ..Finding::problem(Code::WorkersSaturated, Subject::Process, fault, remedy)
+        })
+    }
+
     /// One finding for all nodes with refusals in the last minute.
     pub(super) fn overloaded_nodes(&self) -> Option<Finding> {
         let minute_ago = self.history.minute_ago(self.latest.at)?;

@@ -26,15 +26,18 @@ use std::task::{Context, Poll};
 use http::{Method, Request, Response, header};
 use ringway_net::edge::linger::Linger;
 use ringway_net::edge::{Transport, silent_grace};
+use ringway_net::upstream::LOSS_DELAY;
 use ringway_reason::Reason;
 use tokio::time::Instant;
 
+use super::admission::{Admission, BacklogWait};
 use super::connection::ConnectionContext;
 use super::gate::{AdmittedRequest, RequestGate, RequestHandler};
 use super::health;
 use super::timing::ConnectionClock;
 use super::{ConnectionInfo, WorkerService};
-use crate::body::{Body, UnparsedHead, UploadContinues};
+use crate::body::client::BodySource as _;
+use crate::body::{Body, ClientState, UnparsedHead, UploadContinues};
 use crate::clock;
 use crate::counters::{ConnectionEnd, EdgeCounters, TunnelEnd};
 use crate::interim;
@@ -69,8 +72,7 @@ enum Http1Step<'a, C: RequestHandler> {
 struct DispatchedRequest<'a, C: RequestHandler> {
     facts: Http1RequestFacts,
     has_body: bool,
-    /// The service's future, or a response that is ready without the service.
-    response_source: Result<AdmittedRequest<C>, Box<Response<Body>>>,
+    admission: Admission<C>,
     _guard: Http1RequestGuard<'a>,
 }
 
@@ -142,19 +144,19 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> Http1Connection<T, S, C>
             // A write reaches its client through its body, so it gets an empty one, too.
             _ => self.wire.hand_out_body().into(),
         };
-        let response_source = match health::health_response(&self.worker, &parts.uri) {
-            Some(response) => Err(response),
+        let admission = match health::health_response(&self.worker, &parts.uri) {
+            Some(response) => Admission::Ready(response),
             None => {
                 let request =
                     Request::from_parts(parts, body.with_unparsed_head(lines.map(UnparsedHead::Request)));
-                if self.gate.is_open() {
-                    Ok(self.gate.enter(request, self.info))
+                if self.worker.try_begin(&self.gate) {
+                    Admission::Begun(self.gate.enter(request, self.info))
                 } else {
                     self.worker.admit(&self.gate, request, self.info)
                 }
             }
         };
-        DispatchedRequest { facts, has_body: extent != BodyExtent::Nothing, response_source, _guard: guard }
+        DispatchedRequest { facts, has_body: extent != BodyExtent::Nothing, admission, _guard: guard }
     }
 
     /// Waits for the service's response and sends it.
@@ -163,9 +165,14 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> Http1Connection<T, S, C>
     ///
     /// *Errors*: the connection broke, or the response's body failed. The service's future is dropped.
     async fn exchange(&self, request: DispatchedRequest<'_, C>) -> Result<bool, ConnectionEnd> {
-        let DispatchedRequest { facts, has_body, response_source, _guard } = request;
+        let DispatchedRequest { facts, has_body, admission, _guard } = request;
+        let begun = match admission {
+            Admission::Begun(admitted) => Ok(admitted),
+            Admission::Waiting(wait) => wait_in_backlog(&self.wire, wait).await?,
+            Admission::Ready(response) => Err(response),
+        };
         let mut slot = None;
-        match response_source {
+        match begun {
             Ok(admitted) => while_connected(&self.wire, admitted, &mut slot).await,
             Err(response) => slot = Some(*response),
         }
@@ -215,6 +222,23 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> Http1Connection<T, S, C>
     fn refused(&self, refusal: &RequestRefusal) -> Response<Body> {
         self.worker.service.refused(refusal.reason, refusal.detail, self.info)
     }
+}
+
+/// Waits until the worker begins or refuses a request. Fails if the client leaves first.
+///
+/// A client that only closes its sending side looks the same. It is served if its wait is short.
+fn wait_in_backlog<T: Transport, C: RequestHandler>(
+    wire: &Http1Wire<T>,
+    mut wait: BacklogWait<C>,
+) -> impl Future<Output = Result<Result<AdmittedRequest<C>, Box<Response<Body>>>, ConnectionEnd>> {
+    let since = clock::now();
+    poll_fn(move |cx| {
+        let is_broken = wire.poll_broken(NextOutput::Head, cx).is_ready();
+        if is_broken || (clock::now() >= since + LOSS_DELAY && wire.client_state() != ClientState::Open) {
+            return Poll::Ready(Err(ConnectionEnd::Broken));
+        }
+        wait.as_mut().poll(cx).map(Ok)
+    })
 }
 
 /// Waits for the service's response, and puts it into `slot`, which avoids copies. The slot stays empty if the client

@@ -240,18 +240,41 @@ fn clock_advances_while_a_worker_is_always_busy() {
     assert!(readings.is_sorted_by(|a, b| a < b), "{readings:?}");
 }
 
+/// Each request needs three polls. A further task is always ready, as one with a long transfer is.
 #[test]
-fn thread_is_saturated_only_while_its_queue_is_never_empty() {
-    run_with_tasks(async |tasks, _| {
-        for (polls, expected) in [(1_000, false), (20_000, true), (1_000, false)] {
-            let (done, result) = oneshot::channel();
-            tasks.spawn(async move {
-                for _ in 0..polls {
+fn few_requests_are_under_way_at_a_time_and_all_end_beside_a_busy_task() {
+    for has_busy_task in [false, true] {
+        let most_under_way = run_with_tasks(async |tasks, _| {
+            if has_busy_task {
+                tasks.spawn(async {
+                    loop {
+                        once_more().await;
+                    }
+                });
+            }
+            let under_way = Rc::new(Cell::new(0));
+            let (done, mut ends) = tokio::sync::mpsc::unbounded_channel();
+            for _ in 0..2_000 {
+                let intake = Rc::clone(tasks.intake());
+                let under_way = Rc::clone(&under_way);
+                let done = done.clone();
+                tasks.spawn(async move {
+                    if !intake.try_begin() {
+                        intake.wait().await;
+                    }
+                    under_way.update(|count| count + 1);
                     once_more().await;
-                }
-                done.send(is_saturated()).unwrap();
-            });
-            assert_eq!(result.await, Ok(expected), "{polls} polls");
-        }
-    });
+                    once_more().await;
+                    done.send(under_way.get()).unwrap();
+                    under_way.update(|count| count - 1);
+                });
+            }
+            let mut most = 0;
+            for _ in 0..2_000 {
+                most = most.max(ends.recv().await.unwrap());
+            }
+            most
+        });
+        assert!(most_under_way <= 256, "{most_under_way}");
+    }
 }

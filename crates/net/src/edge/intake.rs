@@ -1,0 +1,307 @@
+//! How much new work a worker takes. It finishes accepted work first.
+//!
+//! A worker that starts every request at once finishes all of them after their clients have left. So it works in *rounds*.
+//! A round begins few requests and accepts fewer connections, and ends when the worker has done all that is ready. Further
+//! requests wait here in their order, and further connections wait in the kernel. Neither costs CPU time, and a client that
+//! leaves meanwhile has caused no dial and no handshake.
+//!
+//! An idle worker begins the next round at once, so nothing waits here unless the worker lacks CPU time.
+
+mod patience;
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use self::patience::Patience;
+use super::tasks::register_waker;
+use crate::clock;
+use crate::counters::WorkerCounters;
+
+/// After a round in which the worker has done all that was ready. A pool keeps the connections of two such rounds.
+const WHOLE_SHARE: Share = Share { requests: 64, connections: 8 };
+/// After a full turn that has left work. It is not zero, because long transfers can keep a worker busy for good.
+const SMALL_SHARE: Share = Share { requests: 16, connections: 2 };
+/// A backlog that lasts this long is no burst.
+const SATURATION_TIME: Duration = Duration::from_millis(100);
+/// When the kernel's queue has not been empty for this long, a connection with a close belongs to a client that has left.
+const STALE_QUEUE_TIME: Duration = Duration::from_secs(1);
+
+thread_local! {
+    static IS_SATURATED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether new work has been waiting for the CPU time of this thread for a while.
+#[must_use]
+pub fn is_saturated() -> bool {
+    IS_SATURATED.get()
+}
+
+/// The new work of one round.
+#[derive(Debug, Clone, Copy)]
+struct Share {
+    requests: u32,
+    connections: u32,
+}
+
+/// How a round has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RoundEnd {
+    /// No task is ready.
+    AllDone,
+    /// Tasks are still ready after a full turn.
+    WorkLeft,
+}
+
+/// One worker's requests and connections that have not begun.
+#[derive(Debug)]
+pub struct Intake {
+    requests_left: Cell<u32>,
+    connections_left: Cell<u32>,
+    /// Requests or the acceptor wait for the next round.
+    has_waiters: Cell<bool>,
+    /// The share of the round that begins when the runtime has looked for events.
+    next_share: Cell<Option<Share>>,
+    backlog: RefCell<Backlog>,
+    counters: Arc<WorkerCounters>,
+}
+
+#[derive(Debug, Default)]
+struct Backlog {
+    requests: VecDeque<WaitingRequest>,
+    /// The number of the first one of `requests`.
+    first_number: u64,
+    /// The numbers of the requests that the last round has refused.
+    refused: Range<u64>,
+    patience: Patience,
+    acceptor: Option<Waker>,
+    /// Since when the kernel's queues have not been seen empty, although rounds have used up their connections.
+    connections_wait_since: Option<Instant>,
+    /// From the first to the last one of the rounds in a row that began with a backlog.
+    time: Option<Range<Instant>>,
+    /// Wakes the loop that ends the rounds.
+    task_loop: Option<Waker>,
+}
+
+#[derive(Debug)]
+struct WaitingRequest {
+    since: Instant,
+    waker: Option<Waker>,
+    has_left: bool,
+}
+
+/// What becomes of a request that has waited.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// The worker serves it now.
+    Begin,
+    /// Its response would come too late.
+    Refuse,
+}
+
+/// A request's place in the backlog. Dropping it before it has returned its verdict says that the client has left.
+#[derive(Debug)]
+#[must_use]
+pub struct BacklogPlace {
+    intake: Rc<Intake>,
+    number: u64,
+    since: Instant,
+    has_verdict: bool,
+}
+
+impl Intake {
+    pub(super) fn new(counters: Arc<WorkerCounters>) -> Self {
+        Self {
+            requests_left: Cell::new(WHOLE_SHARE.requests),
+            connections_left: Cell::new(WHOLE_SHARE.connections),
+            has_waiters: Cell::new(false),
+            next_share: Cell::new(None),
+            backlog: RefCell::default(),
+            counters,
+        }
+    }
+
+    /// Counts a request for this round, if it may begin now. Otherwise it must [wait](Self::wait).
+    ///
+    /// *Cost*: a load and a store.
+    #[inline]
+    #[must_use]
+    pub fn try_begin(&self) -> bool {
+        let Some(left) = self.requests_left.get().checked_sub(1) else { return false };
+        self.requests_left.set(left);
+        true
+    }
+
+    /// Puts a request at the end of the backlog.
+    pub fn wait(self: &Rc<Self>) -> BacklogPlace {
+        let backlog = &mut *self.backlog.borrow_mut();
+        let number = backlog.first_number + backlog.requests.len() as u64;
+        let since = clock::now();
+        backlog.requests.push_back(WaitingRequest { since, waker: None, has_left: false });
+        self.ask_for_round(backlog);
+        BacklogPlace { intake: Rc::clone(self), number, since, has_verdict: false }
+    }
+
+    /// Polls `accept` if this round may take a further connection.
+    pub(super) fn poll_accept<T>(
+        &self,
+        cx: &mut Context<'_>,
+        accept: impl FnOnce(&mut Context<'_>) -> Poll<T>,
+    ) -> Poll<T> {
+        let Some(left) = self.connections_left.get().checked_sub(1) else {
+            let backlog = &mut *self.backlog.borrow_mut();
+            backlog.connections_wait_since.get_or_insert_with(clock::now);
+            register_waker(&mut backlog.acceptor, cx);
+            self.ask_for_round(backlog);
+            return Poll::Pending;
+        };
+        let accepted = accept(cx);
+        match accepted {
+            Poll::Ready(_) => self.connections_left.set(left),
+            Poll::Pending => self.backlog.borrow_mut().connections_wait_since = None,
+        }
+        accepted
+    }
+
+    /// Whether the connections in the kernel's queues may have waited longer than their clients.
+    pub(super) fn has_stale_connections(&self) -> bool {
+        let since = self.backlog.borrow().connections_wait_since;
+        since.is_some_and(|since| clock::now() >= since + STALE_QUEUE_TIME)
+    }
+
+    pub(super) fn set_task_loop(&self, waker: &Waker) {
+        self.backlog.borrow_mut().task_loop = Some(waker.clone());
+    }
+
+    fn ask_for_round(&self, backlog: &Backlog) {
+        if !self.has_waiters.replace(true)
+            && let Some(task_loop) = &backlog.task_loop
+        {
+            task_loop.wake_by_ref();
+        }
+    }
+
+    /// Ends a round. `true`: work waits, so call [`Self::begin_round`] when the runtime has looked for events.
+    #[inline]
+    pub(super) fn end_round(&self, end: RoundEnd) -> bool {
+        let share = if end == RoundEnd::AllDone { WHOLE_SHARE } else { SMALL_SHARE };
+        if self.has_waiters.get() {
+            self.next_share.set(Some(share));
+            return true;
+        }
+        self.requests_left.update(|left| left.max(share.requests));
+        self.connections_left.update(|left| left.max(share.connections));
+        let backlog = &mut *self.backlog.borrow_mut();
+        if backlog.connections_wait_since.is_none() {
+            backlog.time = None;
+            IS_SATURATED.set(false);
+        }
+        false
+    }
+
+    /// Wakes the work of the next round, if some waits. The tasks of accepted work are in the run queue before it.
+    #[inline]
+    pub(super) fn begin_round(&self) {
+        if let Some(share) = self.next_share.take() {
+            self.release(share);
+        }
+    }
+
+    #[inline(never)]
+    fn release(&self, share: Share) {
+        let now = clock::now();
+        let backlog = &mut *self.backlog.borrow_mut();
+        self.count_saturation(backlog, now);
+        backlog.refuse_late_requests(now);
+        let mut begun = 0;
+        while begun < share.requests
+            && let Some(request) = backlog.wake_first()
+        {
+            begun += u32::from(!request.has_left);
+        }
+        backlog.patience.record_begun(begun);
+        self.requests_left.set(share.requests - begun);
+        self.connections_left.set(share.connections);
+        if let Some(acceptor) = backlog.acceptor.take() {
+            acceptor.wake();
+        }
+        self.has_waiters.set(!backlog.requests.is_empty());
+    }
+
+    fn count_saturation(&self, backlog: &mut Backlog, now: Instant) {
+        let time = backlog.time.get_or_insert(now..now);
+        let is_saturated = now >= time.start + SATURATION_TIME;
+        if is_saturated {
+            self.counters.saturated_micros.add((now - time.end).as_micros() as u64);
+        }
+        time.end = now;
+        IS_SATURATED.set(is_saturated);
+    }
+}
+
+impl Backlog {
+    fn refuse_late_requests(&mut self, now: Instant) {
+        let wait_max = self.patience.wait_max(now);
+        let first_refused = self.first_number;
+        while self.requests.front().is_some_and(|request| now > request.since + wait_max) {
+            self.wake_first();
+        }
+        self.refused = first_refused..self.first_number;
+    }
+
+    fn wake_first(&mut self) -> Option<WaitingRequest> {
+        let mut request = self.requests.pop_front()?;
+        self.first_number += 1;
+        if let Some(waker) = request.waker.take() {
+            waker.wake();
+        }
+        Some(request)
+    }
+
+    /// `None` if a round has woken the request with this number.
+    fn request(&mut self, number: u64) -> Option<&mut WaitingRequest> {
+        let position = number.checked_sub(self.first_number)?;
+        self.requests.get_mut(position as usize)
+    }
+}
+
+impl Future for BacklogPlace {
+    type Output = Verdict;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Verdict> {
+        let Self { intake, number, has_verdict, .. } = self.get_mut();
+        let backlog = &mut *intake.backlog.borrow_mut();
+        if let Some(request) = backlog.request(*number) {
+            register_waker(&mut request.waker, cx);
+            return Poll::Pending;
+        }
+        *has_verdict = true;
+        Poll::Ready(if backlog.refused.contains(number) { Verdict::Refuse } else { Verdict::Begin })
+    }
+}
+
+impl Drop for BacklogPlace {
+    fn drop(&mut self) {
+        if self.has_verdict {
+            return;
+        }
+        let backlog = &mut *self.intake.backlog.borrow_mut();
+        // A close behind an unread body is noticed only when the request is woken.
+        if let Some(request) = backlog.request(self.number) {
+            request.has_left = true;
+            request.waker = None;
+        }
+        backlog.patience.record_departure(clock::now() - self.since);
+        self.intake.counters.backlog_departures.increment();
+    }
+}
+
+#[cfg(test)]
+mod tests;
