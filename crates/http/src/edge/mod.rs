@@ -49,7 +49,7 @@ pub use options::{
     ADDRESSES_MAX, EdgeOptions, HEADER_BYTES_MAX_FLOOR, OptionError, STREAMS_MAX_CEILING, WORKERS_MAX,
 };
 pub use ringway_net::edge::{
-    Accepted, BindError, DrainOutcome, Listener, ListenerOptions, Protocol, WorkerFailure, WorkerId,
+    Accepted, BindError, CpuUse, DrainOutcome, Listener, ListenerOptions, Protocol, WorkerFailure, WorkerId,
     check_address, check_addresses, handover, silent_grace,
 };
 

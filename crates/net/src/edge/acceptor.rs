@@ -12,6 +12,7 @@ use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use super::intake::Intake;
 use super::listen::LISTEN_BACKLOG;
 use super::unix::UNIX_ADDRESS;
 use crate::counters::WorkerCounters;
@@ -28,6 +29,8 @@ pub(super) struct Acceptors<T> {
     sockets: Vec<Acceptor<T>>,
     /// The socket that is asked first. It changes, so that a busy socket does not keep the others waiting.
     next: usize,
+    /// The number of connections that the accept queue of each TCP socket may hold.
+    queue_length: i32,
 }
 
 /// A TCP or Unix socket that takes connections. The runtime watches it as a stream, because only a stream's readiness can be
@@ -49,11 +52,23 @@ impl<T: Clone> Acceptors<T> {
             resume_at: None,
             pause: ACCEPT_PAUSE_MIN,
         };
-        Self { sockets: sockets.into_iter().map(acceptor).collect(), next: 0 }
+        Self { sockets: sockets.into_iter().map(acceptor).collect(), next: 0, queue_length: LISTEN_BACKLOG }
+    }
+
+    /// The next connection, if the worker's round may take one.
+    pub(super) fn poll_accept_in_round(
+        &mut self,
+        cx: &mut Context<'_>,
+        intake: &Intake,
+        counters: &WorkerCounters,
+    ) -> Poll<(T, TcpStream, SocketAddr)> {
+        let accepted = intake.poll_accept(cx, |cx| self.poll_accept(cx, counters));
+        self.set_queue_length(intake.accept_queue_length());
+        accepted
     }
 
     /// The next connection of any socket.
-    pub(super) fn poll_accept(
+    fn poll_accept(
         &mut self,
         cx: &mut Context<'_>,
         counters: &WorkerCounters,
@@ -69,10 +84,26 @@ impl<T: Clone> Acceptors<T> {
         Poll::Pending
     }
 
+    /// Connections beyond the new length stay queued. A Unix socket keeps its length, because its full queue fails a client.
+    fn set_queue_length(&mut self, length: i32) {
+        if length == self.queue_length {
+            return;
+        }
+        self.queue_length = length;
+        for Acceptor { listener, .. } in &self.sockets {
+            let is_tcp = listener.0.local_addr().is_ok();
+            if is_tcp && let Err(error) = SockRef::from(&listener.0).listen(length) {
+                tracing::debug!(%error, length, "cannot change the length of an accept queue");
+            }
+        }
+    }
+
     /// Closes the sockets and returns the connections from the kernel's accept queues.
     ///
     /// Calls the kernel directly, because the runtime learns of new connections only when it next polls for events.
-    pub(super) fn close(self) -> Vec<(T, TcpStream, SocketAddr)> {
+    pub(super) fn close(mut self) -> Vec<(T, TcpStream, SocketAddr)> {
+        // A successor may hold the same sockets.
+        self.set_queue_length(LISTEN_BACKLOG);
         let mut queued = Vec::new();
         for Acceptor { listener, listener_context, .. } in self.sockets {
             let next = || {
@@ -203,6 +234,25 @@ mod tests {
         assert_eq!(peer, client.local_addr().unwrap());
         assert!(before.elapsed() >= ACCEPT_PAUSE_MAX, "it paused first");
         assert_eq!(acceptors.sockets[0].pause, ACCEPT_PAUSE_MIN, "and starts over");
+    }
+
+    /// How many of these connections the kernel completes without an accept.
+    #[cfg(target_os = "linux")]
+    fn count_queued(address: SocketAddr, count: usize) -> usize {
+        let connect = |_| std::net::TcpStream::connect_timeout(&address, Duration::from_millis(300)).ok();
+        Vec::from_iter((0..count).map_while(connect)).len()
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn short_accept_queue_drops_connections_and_a_successor_gets_the_whole_length() {
+        let (mut acceptors, addresses) = acceptors(1).await;
+        let _of_successor = SockRef::from(&acceptors.sockets[0].listener.0).try_clone().unwrap();
+        acceptors.set_queue_length(4);
+        let queued = count_queued(addresses[0], 20);
+        assert!((4..=6).contains(&queued), "{queued}");
+        acceptors.close();
+        assert_eq!(count_queued(addresses[0], 20), 20);
     }
 
     #[tokio::test]

@@ -7,7 +7,9 @@
 //!
 //! An idle worker begins the next round at once, so nothing waits here unless the worker lacks CPU time.
 
+mod accept_queues;
 mod patience;
+mod share;
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -18,37 +20,36 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
 
+use self::accept_queues::{AcceptQueues, Departure};
 use self::patience::Patience;
+use self::share::Share;
 use super::tasks::register_waker;
 use crate::clock;
 use crate::counters::WorkerCounters;
 
-/// After a round in which the worker has done all that was ready. A pool keeps the connections of two such rounds.
-const WHOLE_SHARE: Share = Share { requests: 64, connections: 8 };
-/// After a full turn that has left work. It is not zero, because long transfers can keep a worker busy for good.
-const SMALL_SHARE: Share = Share { requests: 16, connections: 2 };
 /// A backlog that lasts this long is no burst.
 const SATURATION_TIME: Duration = Duration::from_millis(100);
-/// When the kernel's queue has not been empty for this long, a connection with a close belongs to a client that has left.
-const STALE_QUEUE_TIME: Duration = Duration::from_secs(1);
+/// For this long, the clients that a saturated worker has held back still arrive, and [`super::CpuUse`] may be older.
+const AFTERMATH_TIME: Duration = Duration::from_secs(2);
 
 thread_local! {
     static IS_SATURATED: Cell<bool> = const { Cell::new(false) };
+    static SATURATED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// Whether new work has been waiting for the CPU time of this thread for a while.
+/// Whether work has been waiting for the CPU time of this thread for a while.
 #[must_use]
 pub fn is_saturated() -> bool {
     IS_SATURATED.get()
 }
 
-/// The new work of one round.
-#[derive(Debug, Clone, Copy)]
-struct Share {
-    requests: u32,
-    connections: u32,
+/// Whether a request that begins now may have waited for this thread, so that the time of its arrival is unknown.
+#[must_use]
+pub fn delays_arrivals() -> bool {
+    SATURATED_AT.get().is_some_and(|at| clock::now() < at + AFTERMATH_TIME)
 }
 
 /// How a round has ended.
@@ -82,10 +83,11 @@ struct Backlog {
     refused: Range<u64>,
     patience: Patience,
     acceptor: Option<Waker>,
-    /// Since when the kernel's queues have not been seen empty, although rounds have used up their connections.
-    connections_wait_since: Option<Instant>,
+    accept_queues: AcceptQueues,
     /// From the first to the last one of the rounds in a row that began with a backlog.
     time: Option<Range<Instant>>,
+    /// The CPU time of this thread at the end of `time`.
+    cpu_time: Duration,
     /// Wakes the loop that ends the rounds.
     task_loop: Option<Waker>,
 }
@@ -119,8 +121,8 @@ pub struct BacklogPlace {
 impl Intake {
     pub(super) fn new(counters: Arc<WorkerCounters>) -> Self {
         Self {
-            requests_left: Cell::new(WHOLE_SHARE.requests),
-            connections_left: Cell::new(WHOLE_SHARE.connections),
+            requests_left: Cell::new(Share::WHOLE.requests),
+            connections_left: Cell::new(Share::WHOLE.connections),
             has_waiters: Cell::new(false),
             next_share: Cell::new(None),
             backlog: RefCell::default(),
@@ -157,23 +159,38 @@ impl Intake {
     ) -> Poll<T> {
         let Some(left) = self.connections_left.get().checked_sub(1) else {
             let backlog = &mut *self.backlog.borrow_mut();
-            backlog.connections_wait_since.get_or_insert_with(clock::now);
+            backlog.accept_queues.record_waiting(clock::now());
             register_waker(&mut backlog.acceptor, cx);
             self.ask_for_round(backlog);
             return Poll::Pending;
         };
         let accepted = accept(cx);
-        match accepted {
-            Poll::Ready(_) => self.connections_left.set(left),
-            Poll::Pending => self.backlog.borrow_mut().connections_wait_since = None,
+        let queues = &mut self.backlog.borrow_mut().accept_queues;
+        if accepted.is_ready() {
+            self.connections_left.set(left);
+            queues.record_accepted();
+        } else {
+            queues.record_empty();
         }
         accepted
     }
 
-    /// Whether the connections in the kernel's queues may have waited longer than their clients.
-    pub(super) fn has_stale_connections(&self) -> bool {
-        let since = self.backlog.borrow().connections_wait_since;
-        since.is_some_and(|since| clock::now() >= since + STALE_QUEUE_TIME)
+    /// Whether the client of an accepted connection has left during a long wait in the kernel.
+    pub(super) fn has_client_left(&self, has_closed: impl FnOnce() -> bool) -> bool {
+        let queues = &mut self.backlog.borrow_mut().accept_queues;
+        let has_left = queues.has_waiting() && queues.is_stale(clock::now()) && has_closed();
+        if has_left {
+            if queues.record_departure() == Departure::OfSurplus {
+                self.connections_left.update(|left| left + 1);
+            }
+            self.counters.backlog_departures.increment();
+        }
+        has_left
+    }
+
+    /// The number of connections that each accept queue may hold.
+    pub(super) fn accept_queue_length(&self) -> i32 {
+        self.backlog.borrow().accept_queues.length()
     }
 
     pub(super) fn set_task_loop(&self, waker: &Waker) {
@@ -188,18 +205,18 @@ impl Intake {
         }
     }
 
-    /// Ends a round. `true`: work waits, so call [`Self::begin_round`] when the runtime has looked for events.
+    /// Ends a round. `true`: new or accepted work waits, so call [`Self::begin_round`] when the runtime has looked for events.
     #[inline]
     pub(super) fn end_round(&self, end: RoundEnd) -> bool {
-        let share = if end == RoundEnd::AllDone { WHOLE_SHARE } else { SMALL_SHARE };
-        if self.has_waiters.get() {
+        let share = if end == RoundEnd::AllDone { Share::WHOLE } else { Share::SMALL };
+        if self.has_waiters.get() || end == RoundEnd::WorkLeft {
             self.next_share.set(Some(share));
             return true;
         }
         self.requests_left.update(|left| left.max(share.requests));
         self.connections_left.update(|left| left.max(share.connections));
         let backlog = &mut *self.backlog.borrow_mut();
-        if backlog.connections_wait_since.is_none() {
+        if !backlog.accept_queues.has_waiting() {
             backlog.time = None;
             IS_SATURATED.set(false);
         }
@@ -218,6 +235,10 @@ impl Intake {
     fn release(&self, share: Share) {
         let now = clock::now();
         let backlog = &mut *self.backlog.borrow_mut();
+        let mut share = share.after_round_of(backlog.cpu_time_of_round(now));
+        if backlog.accept_queues.is_flooded(now) || backlog.patience.do_clients_leave(now) {
+            share = share.in_flood();
+        }
         self.count_saturation(backlog, now);
         backlog.refuse_late_requests(now);
         let mut begun = 0;
@@ -240,6 +261,7 @@ impl Intake {
         let is_saturated = now >= time.start + SATURATION_TIME;
         if is_saturated {
             self.counters.saturated_micros.add((now - time.end).as_micros() as u64);
+            SATURATED_AT.set(Some(now));
         }
         time.end = now;
         IS_SATURATED.set(is_saturated);
@@ -247,6 +269,15 @@ impl Intake {
 }
 
 impl Backlog {
+    /// The CPU time of the round that has just ended. It is zero if that round began without a backlog.
+    fn cpu_time_of_round(&mut self, now: Instant) -> Duration {
+        let cpu_time = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
+        let used = cpu_time.saturating_sub(self.cpu_time);
+        self.cpu_time = cpu_time;
+        // The clock of a simulation stands still meanwhile, and its rounds must not depend on the machine.
+        self.time.as_ref().map_or(Duration::ZERO, |time| used.min(now - time.end))
+    }
+
     fn refuse_late_requests(&mut self, now: Instant) {
         let wait_max = self.patience.wait_max(now);
         let first_refused = self.first_number;

@@ -8,6 +8,7 @@
 
 mod acceptor;
 mod connection;
+mod cpu_use;
 mod drain;
 pub mod handover;
 pub mod intake;
@@ -41,6 +42,7 @@ use tasks::Tasks;
 use worker::{ConnectionGuard, OpenListener, WorkerCommand, WorkerContext, WorkerExit};
 
 pub use connection::{Accepted, Connection};
+pub use cpu_use::CpuUse;
 pub use drain::{DrainSignal, DrainWatch, SILENT_GRACE, silent_grace};
 pub use listen::{BindError, check_address, check_addresses};
 pub use proxy_protocol::is_trusted;

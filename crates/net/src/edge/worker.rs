@@ -217,7 +217,7 @@ async fn serve(
                 WorkerCommand::AnnounceStop => drain.announce(),
                 _ => break command,
             },
-            accepted = poll_fn(|cx| intake.poll_accept(cx, |cx| acceptors.poll_accept(cx, counters))) => admit(accepted),
+            accepted = poll_fn(|cx| acceptors.poll_accept_in_round(cx, intake, counters)) => admit(accepted),
             never = runner.wait_for_panic() => match never {},
         }
     };
@@ -328,8 +328,7 @@ impl WorkerConnections {
     /// has left during a long wait in the kernel.
     fn admit(&self, tcp: TcpStream, serve: impl FnOnce(TcpStream, ConnectionGuard)) {
         self.counters.connections_accepted.increment();
-        if self.tasks.intake().has_stale_connections() && has_peer_closed(&tcp) {
-            self.counters.backlog_departures.increment();
+        if self.tasks.intake().has_client_left(|| has_peer_closed(&tcp)) {
             counters::count(&self.counters.connections_ended, ConnectionEnd::Broken);
             return;
         }

@@ -178,7 +178,7 @@ const EDGE_METRICS: &[Metric<EdgeScrape>] = &[
     }),
     Metric::counter(
         "workers_saturated_seconds_total",
-        "Time in which new requests or connections kept waiting for a worker's CPU time, summed over the workers.",
+        "Time in which work kept waiting for a worker's CPU time, summed over the workers.",
         |edge| vec![Series::new(edge.saturated().as_secs_f64())],
     ),
     Metric::counter(

@@ -68,6 +68,11 @@ impl Patience {
         }
     }
 
+    /// Whether many clients have left lately.
+    pub(super) fn do_clients_leave(&self, now: Instant) -> bool {
+        self.short_limit.is_some_and(|limit| now < limit.until)
+    }
+
     fn end_window(&mut self, now: Instant) {
         let Window { begun, departures, waits } = std::mem::take(&mut self.window);
         let ended_at = self.window_ends_at.replace(now + WINDOW).unwrap_or(now);

@@ -80,12 +80,28 @@ async fn worker_is_saturated_while_connections_keep_waiting_and_these_become_sta
     for _ in 0..4 {
         assert_eq!(accept(&intake, 1_000), 8);
         next_round(&intake, RoundEnd::AllDone);
-        states.push((is_saturated(), intake.has_stale_connections()));
+        states.push((is_saturated(), intake.has_client_left(|| true)));
         tokio::time::advance(Duration::from_millis(400)).await;
     }
     assert_eq!(states, [(false, false), (true, false), (true, false), (true, true)]);
     assert_eq!(intake.counters.saturated_micros.value(), 1_200_000);
     assert_eq!(accept(&intake, 3), 3);
     next_round(&intake, RoundEnd::AllDone);
-    assert_eq!((is_saturated(), intake.has_stale_connections()), (false, false));
+    assert_eq!((is_saturated(), intake.has_client_left(|| true)), (false, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn round_accepts_one_connection_while_many_clients_leave_the_accept_queue() {
+    let intake = new_intake();
+    let mut counts = Vec::new();
+    for _ in 0..4 {
+        let accepted = accept(&intake, 1_000);
+        counts.push(accepted);
+        for _ in 0..accepted {
+            intake.has_client_left(|| true);
+        }
+        next_round(&intake, RoundEnd::AllDone);
+        tokio::time::advance(Duration::from_secs(1)).await;
+    }
+    assert_eq!(counts, [8, 8, 8, 1]);
 }
