@@ -115,6 +115,8 @@ pub(super) struct Http2Session {
     /// No field block has been sent yet.
     is_first_field_block: bool,
     rapid_resets: u32,
+    /// [`Self::begin_turn`].
+    is_turn_late: bool,
     stream_errors: u32,
     empty_data_frames: u32,
 }
@@ -139,6 +141,7 @@ impl Http2Session {
             has_window_grown: false,
             is_first_field_block: true,
             rapid_resets: 0,
+            is_turn_late: false,
             stream_errors: 0,
             empty_data_frames: 0,
         };
@@ -157,9 +160,11 @@ impl Http2Session {
         self.streams.len() >= self.limits.streams_max as usize
     }
 
-    /// Begins a new turn: the tasks of earlier streams have been polled.
-    pub(super) fn begin_turn(&mut self) {
+    /// Begins a new turn: the tasks of earlier streams have been polled. `is_late`: the worker lacks CPU time, so calls
+    /// that have expired meanwhile arrive together with their resets, in any number. Such a stream reaches no backend.
+    pub(super) fn begin_turn(&mut self, is_late: bool) {
         self.rapid_resets = 0;
+        self.is_turn_late = is_late;
     }
 
     /// Takes whole frames off the front of `input`, up to the next request that needs a response from the service.
@@ -446,7 +451,7 @@ impl Http2Session {
             self.rapid_resets += 1;
             let resets_max =
                 if self.limits.isolates_streams { ISOLATED_RAPID_RESETS_MAX } else { RAPID_RESETS_MAX };
-            if self.rapid_resets > resets_max {
+            if self.rapid_resets > resets_max && !self.is_turn_late {
                 return Err(fault(Http2ErrorCode::EnhanceYourCalm, "too many streams were opened and reset"));
             }
         }

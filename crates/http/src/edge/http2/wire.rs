@@ -151,7 +151,7 @@ impl<T: Transport> Http2Wire<T> {
 
     /// Begins a new turn: the session counts rapid resets from 0 again.
     pub(super) fn begin_turn(&self) {
-        self.state.borrow_mut().session.begin_turn();
+        self.state.borrow_mut().session.begin_turn(ringway_net::edge::intake::delays_arrivals());
     }
 
     /// Sends frames from the connection's own task.

@@ -325,10 +325,17 @@ fn http2_connection_with_too_many_stream_resets_or_errors_is_closed() {
     };
     let mut talk = Talk::after_prefaces();
     for turn in 0..10 {
-        talk.session.begin_turn();
+        talk.session.begin_turn(false);
         rapidly(&mut talk, 9 + turn * 40, 20).unwrap();
     }
     assert_eq!(rapidly(&mut talk, 501, 1).unwrap_err().code, Http2ErrorCode::EnhanceYourCalm);
+
+    // A worker without CPU time finds many expired calls at once. The limit holds again when it is on time.
+    let mut talk = Talk::after_prefaces();
+    talk.session.begin_turn(true);
+    rapidly(&mut talk, 1, 600).unwrap();
+    talk.session.begin_turn(false);
+    assert_eq!(rapidly(&mut talk, 1_201, 21).unwrap_err().code, Http2ErrorCode::EnhanceYourCalm);
 
     // Errors that make this side reset streams count towards a limit.
     let mut talk = Talk::after_prefaces();
