@@ -73,7 +73,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses clients, because a limit is reached ({{ $labels.reason }})"
           next: >-
-            overloaded: `ringway status` names slow backends; add backends, or raise edge.concurrency_max.
+            overloaded: `ringway status` says whether this process lacks CPU time; then raise its CPU limit, or add
+            proxies. Otherwise it names slow backends; add backends, or raise edge.concurrency_max.
             connections_max: `ss -tn` on this machine shows which client has the connections; stop it, or raise
             edge.connections_max. open_files: raise LimitNOFILE= of systemd.
 

@@ -174,7 +174,8 @@ impl Reason {
             Self::Overloaded => (
                 "this process lacks CPU time, or as many requests are in progress as edge.concurrency_max allows, or \
                  upstream.connections_per_node_max",
-                "add backends, find out why they are slow, or raise the limit; if the cores here are busy, add proxies",
+                "if `ringway status` says that it lacks CPU time, give it more; otherwise find out why the backends are slow, \
+                 add backends, or raise the limit",
             ),
             Self::NodeOverloaded => (
                 "their nodes get more requests than they can serve",

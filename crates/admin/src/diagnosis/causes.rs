@@ -146,7 +146,7 @@ impl<'f> Part<'f> {
             | (TableUnusable, Some(Reason::DirectoryFailed | Reason::NotReady))
             | (LongQueue, Some(Reason::QueueFull | Reason::QueueTimeout | Reason::ClientClosed))
             | (CpuShortage, Some(Reason::OutcomeUnknown | Reason::Deadline | Reason::Misdirected))
-            | (WorkersSaturated, Some(Reason::Overloaded | Reason::ClientClosed))
+            | (WorkersSaturated, Some(Reason::Overloaded | Reason::Deadline))
             | (Overloaded, Some(Reason::NodeOverloaded | Reason::Overloaded)) => true,
             (
                 _,
@@ -159,7 +159,9 @@ impl<'f> Part<'f> {
                 ),
             ) => false,
             (RowsOnHold | RowMoving, _) => is_held,
-            (Paused | Overloaded | NodeImpaired | BrokenPath | CpuShortage, _) => is_held || effect.is_wait(),
+            (Paused | Overloaded | NodeImpaired | BrokenPath | CpuShortage | WorkersSaturated, _) => {
+                is_held || effect.is_wait()
+            }
             (DiskFull, _) => is_error || effect.has_ended(),
             (BackendFull | WritesRefused | SaveFailed | ConnectionsRefused | ClusterFault, _) => {
                 self.view.is_problem() && !effect.is_wait()

@@ -153,3 +153,13 @@ fn failure_of_a_health_check_does_not_depend_on_its_path() {
         );
     }
 }
+
+#[test]
+fn saturated_workers_explain_silent_backends_and_no_errors() {
+    let saturated = finding(Code::WorkersSaturated, "", None);
+    for (code, node) in [(Code::BackendFails, "a"), (Code::RequestsFail, ""), (Code::ClientsGiveUp, "a")] {
+        let silence = finding(code, node, Some(Failure::Silent));
+        assert_eq!(titles(&[silence, saturated.clone()]), [saturated.title.as_str()], "{code:?}");
+    }
+    assert_eq!(titles(&[finding(Code::BackendFails, "a", Some(Failure::Errors)), saturated]).len(), 2);
+}

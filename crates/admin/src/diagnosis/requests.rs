@@ -96,7 +96,9 @@ struct Sample {
     at: Duration,
     all: Counts,
     refused_connections: u64,
-    /// [`TrafficTotals::saturated`].
+    /// [`TrafficTotals::saturated`], which is a sum over the workers.
+    saturated_sum: Duration,
+    /// The same, but between two samples at most their distance.
     saturated: Duration,
     /// The requests and connections that were refused or given up before a worker began them.
     unserved: u64,
@@ -170,7 +172,9 @@ impl RequestHistory {
         if latest.all.overload_refusals > self.latest.all.overload_refusals {
             self.last_overload_at = now;
         }
-        if latest.saturated > self.latest.saturated {
+        let saturated = latest.saturated_sum.saturating_sub(self.latest.saturated_sum);
+        latest.saturated = self.latest.saturated + saturated.min(now.saturating_sub(self.latest.at));
+        if !saturated.is_zero() {
             self.last_saturation_at = now;
         }
         let unit = standards.protocol.traits().unit;
@@ -655,7 +659,8 @@ impl Sample {
                 ..counts(totals.requests, totals.failed, totals.abandoned)
             },
             refused_connections: totals.refused_connections,
-            saturated: totals.saturated,
+            saturated_sum: totals.saturated,
+            saturated: Duration::ZERO,
             unserved: totals.refused + totals.backlog_departures,
             handshakes: totals.handshakes.clone(),
             servers: servers.collect(),

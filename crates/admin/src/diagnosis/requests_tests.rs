@@ -456,3 +456,19 @@ fn saturated_workers_are_a_warning_and_a_problem_while_clients_leave() {
     let expected = [None, Some(Severity::Warning), Some(Severity::Problem), Some(Severity::Warning), None];
     assert_eq!([11, 15, 25, 40, 110].map(|at| severities[at]), expected);
 }
+
+#[test]
+fn saturated_time_is_that_of_the_clock_with_any_number_of_workers() {
+    for workers in [1, 2, 32] {
+        let mut history = RequestHistory::default();
+        let mut totals = TrafficTotals::default();
+        for at in 0..30 {
+            if (10..18).contains(&at) {
+                totals.saturated += Duration::from_secs(workers);
+            }
+            second(&mut history, &mut totals, at, &[("a", 10, 0, 0)]);
+        }
+        let finding = history.findings().into_iter().find(|it| it.code == Code::WorkersSaturated).unwrap();
+        assert!(finding.fault.contains("during 8 s"), "{workers} workers: {}", finding.fault);
+    }
+}

@@ -27,7 +27,7 @@ impl Judge<'_> {
             count => format!(", and {count} of them were refused or given up"),
         };
         let fault = format!(
-            "this process {} CPU time: requests waited for its workers during {} s of the last minute{loss}",
+            "this process {} CPU time: work waited for its workers during {} s of the last minute{loss}",
             if is_current { "lacks" } else { "lacked" },
             time.as_secs().min(60),
         );
