@@ -4,7 +4,7 @@ use std::cell::{OnceCell, RefCell};
 use std::time::Duration;
 
 use ringway_net::clock;
-use ringway_net::edge::intake;
+use ringway_net::edge::{CpuUse, intake};
 use ringway_route::admission::WorkerAdmission;
 use ringway_route::{AdmissionControl, Delivery, Reason, ServiceTimes};
 use ringway_topology::Partition;
@@ -19,6 +19,9 @@ const READ_WINDOW: usize = 64;
 const NEAR: Duration = Duration::from_millis(2);
 /// This many requests of [`RequestKind::Quorum`] are always admitted. A node commits them in one group.
 const QUORUM_FLOOR: u32 = 64;
+/// Number of requests of one kind that a worker sends to a node at a time while its own process lacks CPU time. A storage
+/// node as the entry would otherwise spend that time on new connections, and leave none for replication.
+const SHORTAGE_WINDOW: u32 = 24;
 
 /// Requests of different kinds wait in different places of a node, or differ much in their cost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +42,7 @@ pub(crate) struct NodeAdmission {
     /// For each [`RequestKind`], made at its first use.
     controls: [OnceCell<Box<RefCell<WorkerAdmission>>>; RequestKind::COUNT],
     read_window: Semaphore,
+    shortage_windows: [Semaphore; RequestKind::COUNT],
 }
 
 /// Counts an attempt as open at its node until it is dropped.
@@ -54,7 +58,7 @@ pub struct AdmittedAttempt<'t> {
 /// the request decides.
 ///
 /// # Errors
-/// [`Reason::NodeOverloaded`], or [`Reason::Overloaded`] if the requests wait for this worker's own CPU time.
+/// [`Reason::NodeOverloaded`], or [`Reason::Overloaded`] if the requests wait for this process's own CPU time.
 #[inline]
 pub fn admit<'t>(
     dispatcher: &Dispatcher,
@@ -69,12 +73,21 @@ pub fn admit<'t>(
     let cell = &**node.controls[kind as usize].get_or_init(|| kind.new_control(&target.node));
     let (mut control, partition) = (cell.borrow_mut(), request.partition);
     control.set_wait_max(dispatcher.overload_wait);
+    let cpu_use = CpuUse::latest();
+    let is_short = cpu_use.is_some_and(CpuUse::is_short);
+    control.set_floor(kind.floor(is_short));
     if request.progress.attempts == 1 {
-        request.pool.clients.borrow_mut().record_request();
+        // Only a storage node measures its CPU time, which it shares with its own backlog. A proxy that the connections
+        // of a flood saturate for a moment must still refuse early.
+        let is_delayed = || is_short || (cpu_use.is_some() && intake::delays_arrivals());
+        let is_delayed_client = request.pool.clients.borrow_mut().record_request(is_delayed);
+        if is_delayed_client {
+            control.record_delayed_client();
+        }
     }
     // Only its repeat finds out whether a write was applied.
     if request.progress.delivery == Delivery::NotSent && !control.admits(partition, || dispatcher.now()) {
-        if intake::is_saturated() {
+        if is_short || intake::is_saturated() {
             return Err(Reason::Overloaded);
         }
         target.node.metrics.overload_refusal();
@@ -82,8 +95,13 @@ pub fn admit<'t>(
     }
     control.begin(partition, !request.progress.has_waited);
     // A saturated worker reads each response late, so its nodes are no longer near.
-    let has_window = kind == RequestKind::Read && control.fastest() < NEAR && !intake::is_saturated();
-    Ok(Some(AdmittedAttempt { control: cell, partition, window: has_window.then_some(&node.read_window) }))
+    let is_near_read = kind == RequestKind::Read && control.fastest() < NEAR && !intake::is_saturated();
+    let window = if is_short && kind != RequestKind::Upload {
+        Some(&node.shortage_windows[kind as usize])
+    } else {
+        is_near_read.then_some(&node.read_window)
+    };
+    Ok(Some(AdmittedAttempt { control: cell, partition, window }))
 }
 
 impl RequestKind {
@@ -100,11 +118,20 @@ impl RequestKind {
         }
     }
 
+    /// The number of open requests that is always admitted. `is_short`: this process lacks CPU time.
+    #[inline]
+    fn floor(self, is_short: bool) -> u32 {
+        match self {
+            Self::Quorum if is_short => SHORTAGE_WINDOW,
+            Self::Quorum => QUORUM_FLOOR,
+            _ => 0,
+        }
+    }
+
     #[cold]
     fn new_control(self, node: &Node) -> Box<RefCell<WorkerAdmission>> {
-        let own = AdmissionControl::with_floor(if self == Self::Quorum { QUORUM_FLOOR } else { 0 });
         let process = node.shared.admission.get_or_init(Default::default)[self as usize].clone();
-        Box::new(WorkerAdmission::new(own, process).into())
+        Box::new(WorkerAdmission::new(AdmissionControl::default(), process).into())
     }
 }
 
@@ -141,6 +168,10 @@ impl Drop for AdmittedAttempt<'_> {
 
 impl NodeAdmission {
     pub(crate) fn new() -> Self {
-        Self { controls: Default::default(), read_window: Semaphore::new(READ_WINDOW) }
+        Self {
+            controls: Default::default(),
+            read_window: Semaphore::new(READ_WINDOW),
+            shortage_windows: std::array::from_fn(|_| Semaphore::new(SHORTAGE_WINDOW as usize)),
+        }
     }
 }

@@ -5,7 +5,8 @@
 //! 1. **Everything is admitted** while some responses are fast, or while the backlog does not grow. A burst, a pause of
 //!    the node and the held requests of a failover leave a backlog that shrinks. Clients that wait for each response
 //!    leave one that stays. *Source*: CoDel (RFC 8289) also tells a standing queue from a burst by the shortest wait.
-//! 2. **Overload begins** when a long backlog keeps growing, or has reached another limit. `growth` has that rule.
+//! 2. **Overload begins** when a long backlog keeps growing, or has reached another limit. `growth` has that rule. The
+//!    patience of the clients is such a limit for a router that cannot see the growth, because it lacks CPU time.
 //! 3. **In overload**, the node gets as many open requests as it serves in a target time (Little's law). All routers aim
 //!    at a time, so they need no agreement.
 //! 4. **Overload ends** when for a while nothing was refused, and responses have met the target.
@@ -31,6 +32,9 @@ const OPEN_MIN: u32 = 16;
 const OPEN_EXTRA: u32 = 2;
 /// The load has risen if it exceeds the usual one by this factor. The loss of one node of three gives the others 1.5.
 const LOAD_RISE: f64 = 1.75;
+/// Fewer requests that end without a response may be chance. So may less than one for [`RESPONSES_PER_DEPARTURE`].
+const DEPARTURES_MIN: f64 = 4.0;
+const RESPONSES_PER_DEPARTURE: f64 = 16.0;
 /// Partitions whose numbers differ by a multiple of this count as one.
 const PARTITION_SLOTS: usize = 256;
 
@@ -72,6 +76,10 @@ struct Round {
     began: Duration,
     arrivals: u32,
     responses: u32,
+    /// The requests that have ended, with or without a response.
+    ends: u32,
+    /// [`AdmissionControl::record_delayed_client`].
+    has_delayed_clients: bool,
     /// [`AdmissionControl::clients`] at its beginning.
     clients: Option<u64>,
     fastest: Duration,
@@ -85,9 +93,12 @@ struct Backlog {
     growth: Growth,
     /// The usual rate of new requests before these rounds.
     rate_before: f64,
+    /// One of these rounds had delayed clients.
+    has_delayed_clients: bool,
     /// Sums in which older rounds weigh less.
     arrivals: f64,
     responses: f64,
+    departures: f64,
     seconds: f64,
     upload_seconds: f64,
 }
@@ -165,6 +176,7 @@ impl AdmissionControl {
     #[inline]
     pub fn end(&mut self, partition: Partition) {
         self.open -= 1;
+        self.round.ends = self.round.ends.wrapping_add(1);
         self.open_by_partition[slot(partition)] -= 1;
     }
 
@@ -183,6 +195,13 @@ impl AdmissionControl {
     #[inline]
     pub fn record_full(&mut self) {
         self.round.is_full = true;
+    }
+
+    /// Records a new client that may have waited for the router's own CPU time. Such clients prove no growth. But slow
+    /// responses prove an overload when clients leave after that.
+    #[cold]
+    pub fn record_delayed_client(&mut self) {
+        self.round.has_delayed_clients = true;
     }
 
     /// The shortest response time so far. [`Duration::MAX`] until a round has ended.
@@ -229,10 +248,12 @@ impl AdmissionControl {
     }
 
     fn begins_overload(&mut self, round: &Round, now: Duration) -> bool {
-        if round.is_full && self.open > OPEN_MIN {
+        let backlog = &mut self.backlog;
+        let do_clients_leave = backlog.has_delayed_clients
+            && backlog.departures >= DEPARTURES_MIN.max(backlog.responses / RESPONSES_PER_DEPARTURE);
+        if (round.is_full || do_clients_leave) && self.open > OPEN_MIN {
             return true;
         }
-        let backlog = &mut self.backlog;
         let surplus = i64::from(round.arrivals) - i64::from(round.responses);
         let new_clients = match (round.clients, self.clients) {
             (Some(before), Some(after)) => after.saturating_sub(before).cast_signed(),
@@ -257,6 +278,8 @@ impl Round {
             began,
             arrivals: 0,
             responses: 0,
+            ends: 0,
+            has_delayed_clients: false,
             clients,
             fastest: Duration::MAX,
             upload: Duration::ZERO,
@@ -271,6 +294,8 @@ impl Backlog {
         let weight = memory.div_duration_f64(memory + length);
         self.arrivals = self.arrivals * weight + rate * length.as_secs_f64();
         self.responses = self.responses * weight + f64::from(round.responses);
+        self.departures = self.departures * weight + f64::from(round.ends.saturating_sub(round.responses));
+        self.has_delayed_clients |= round.has_delayed_clients;
         self.seconds = self.seconds * weight + length.as_secs_f64();
         self.upload_seconds = self.upload_seconds * weight + round.upload.as_secs_f64();
     }

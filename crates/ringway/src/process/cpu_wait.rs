@@ -1,7 +1,8 @@
 //! Measures how long a storage node waits for CPU time.
 //!
 //! Linux counts the time for which each thread is runnable and does not run. That time grows under the CPU limit of a
-//! control group, and on a crowded machine. Each sample counts the thread that has waited longest.
+//! control group, and on a crowded machine. Each sample counts the thread that has waited longest. The workers
+//! and the ownership protocol get each sample as a [`CpuUse`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs;
@@ -10,8 +11,10 @@ use std::time::Duration;
 
 use ringway_admin::api::CpuWaitView;
 use ringway_member::clock::Clock;
+use ringway_proxy::edge::CpuUse;
 use ringway_proxy::metrics::{Metric, Metrics, RegisterError, Series};
 use rustix::process::{Pid, getpid, getpriority_process};
+use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -42,11 +45,18 @@ pub(super) fn observe(
     tokio::spawn(async move {
         while !sender.is_closed() {
             let threads = read_thread_waits().unwrap_or_default();
-            sender.send_modify(|history| history.add(Clock::now(), threads));
+            sender.send_modify(|history| history.add(Clock::now(), cpu_time(), threads));
+            if let Some(cpu_use) = sender.borrow().last_use() {
+                cpu_use.publish();
+            }
             tokio::time::sleep(SAMPLE_INTERVAL).await;
         }
     });
     Ok(Arc::new(move || history.borrow().view()))
+}
+
+fn cpu_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
 }
 
 /// Leaves out the threads with a lowered priority, which are meant to wait.
@@ -79,18 +89,20 @@ struct WaitHistory {
 struct WaitSample {
     at: Duration,
     total: Duration,
+    /// The CPU time of the process so far.
+    used: Duration,
     /// The share of the [`WINDOW`] before this sample.
     percent: u8,
 }
 
 impl WaitHistory {
-    fn add(&mut self, now: Duration, threads: ThreadWaits) {
+    fn add(&mut self, now: Duration, used: Duration, threads: ThreadWaits) {
         let waits = threads.iter().filter_map(|(id, wait)| wait.checked_sub(*self.threads.get(id)?));
         self.total += waits.max().unwrap_or_default();
         self.threads = threads;
         let percent = self.percent_at(now);
         self.samples.retain(|sample| now < sample.at + PEAK_TIME);
-        self.samples.push_back(WaitSample { at: now, total: self.total, percent });
+        self.samples.push_back(WaitSample { at: now, total: self.total, used, percent });
     }
 
     fn percent_at(&self, now: Duration) -> u8 {
@@ -99,6 +111,18 @@ impl WaitHistory {
         let elapsed = now.saturating_sub(start.at).max(WINDOW);
         let waited = self.total.saturating_sub(start.total).min(elapsed);
         (100 * waited.as_millis() / elapsed.as_millis()) as u8
+    }
+
+    /// The time between the last two samples.
+    fn last_use(&self) -> Option<CpuUse> {
+        let mut samples = self.samples.iter().rev();
+        let last = samples.next()?;
+        let before = samples.next()?;
+        let share = |time: Duration| time.div_duration_f64(last.at - before.at);
+        Some(CpuUse {
+            millicores: (1_000.0 * share(last.used.saturating_sub(before.used))) as u32,
+            wait_percent: (100.0 * share(last.total - before.total)).min(100.0) as u8,
+        })
     }
 
     /// `None` if the kernel does not report the waits.
@@ -122,7 +146,11 @@ mod tests {
         let mut wait = Duration::from_secs(77);
         for (second, wait_ms) in (0..).zip([0].iter().chain(waits_ms)) {
             wait += Duration::from_millis(*wait_ms);
-            history.add(Duration::from_secs(second), [(1, wait), (2, wait), (3, Duration::ZERO)].into());
+            history.add(
+                Duration::from_secs(second),
+                Duration::ZERO,
+                [(1, wait), (2, wait), (3, Duration::ZERO)].into(),
+            );
         }
         let view = history.view().unwrap();
         (view.percent, view.peak_percent)
@@ -145,9 +173,19 @@ mod tests {
     }
 
     #[test]
+    fn cpu_use_is_that_of_the_time_between_the_last_two_samples() {
+        let ms = Duration::from_millis;
+        let mut history = WaitHistory::default();
+        history.add(ms(1_000), ms(700), [(1, ms(5_000))].into());
+        assert_eq!(history.last_use(), None);
+        history.add(ms(3_000), ms(1_200), [(1, ms(6_500))].into());
+        assert_eq!(history.last_use(), Some(CpuUse { millicores: 250, wait_percent: 75 }));
+    }
+
+    #[test]
     fn cpu_wait_is_unknown_without_schedstat() {
         let mut history = WaitHistory::default();
-        history.add(Duration::ZERO, ThreadWaits::new());
+        history.add(Duration::ZERO, Duration::ZERO, ThreadWaits::new());
         assert_eq!(history.view(), None);
     }
 

@@ -3,6 +3,9 @@
 //! A client that waits for each response sends its next request after one. So a request counts as a *new client* only if
 //! no recent response is left for it. Clients that wait are counted once, however their requests move between the nodes. A
 //! flood brings new clients all the time.
+//!
+//! A router that lacks CPU time takes a burst of clients little by little, which looks like a flood. So it does not count
+//! them, and the nodes' controls [wait for clients to leave](super::AdmissionControl::record_delayed_client).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,15 +35,20 @@ impl WorkerClients {
         Self { router, spare: 0, spare_min: 0, period_began: Duration::ZERO }
     }
 
-    /// Records a request before its first attempt, whether it is admitted or not.
+    /// Records a request before its first attempt, whether it is admitted or not. `is_delayed` says whether the request
+    /// may have waited for this router. Returns whether it is a new client that was not counted for that reason.
     #[inline]
-    pub fn record_request(&mut self) {
+    pub fn record_request(&mut self, is_delayed: impl FnOnce() -> bool) -> bool {
         if self.spare == 0 {
-            self.router.0.fetch_add(1, Ordering::Relaxed);
-            return;
+            let is_delayed = is_delayed();
+            if !is_delayed {
+                self.router.0.fetch_add(1, Ordering::Relaxed);
+            }
+            return is_delayed;
         }
         self.spare -= 1;
         self.spare_min = self.spare_min.min(self.spare);
+        false
     }
 
     /// Records that a node has served a request.

@@ -81,7 +81,7 @@ fn run_with(control: AdmissionControl, seed: u64, end_ms: u64, moment_at: impl F
                 if is_full {
                     workers[worker].record_full();
                 }
-                clients[worker].record_request();
+                clients[worker].record_request(|| false);
                 if workers[worker].admits(partition, || ms(at)) && !is_full {
                     workers[worker].begin(partition, is_new);
                     open[worker] += 1;

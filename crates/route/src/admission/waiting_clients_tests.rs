@@ -37,6 +37,8 @@ struct Cluster {
     workers: Vec<Worker>,
     nodes: [Node; NODES],
     refusals: u64,
+    /// The router lacks CPU time.
+    is_delayed: bool,
 }
 
 impl Cluster {
@@ -54,7 +56,7 @@ impl Cluster {
             period_ms: [1, PERIOD_MS][rng.index(2)],
             queue: VecDeque::new(),
         });
-        Self { rng, workers, nodes, refusals: 0 }
+        Self { rng, workers, nodes, refusals: 0, is_delayed: false }
     }
 
     /// Sends a client's request to any node. `false` if it is refused.
@@ -63,8 +65,10 @@ impl Cluster {
         let partition = Partition(self.rng.bits_u32() % 256);
         let count = self.workers.len();
         let worker = &mut self.workers[client % count];
-        worker.clients.record_request();
         let control = &mut worker.controls[node];
+        if worker.clients.record_request(|| self.is_delayed) {
+            control.record_delayed_client();
+        }
         if !control.admits(partition, || Duration::from_millis(now)) {
             self.refusals += 1;
             return false;
@@ -72,6 +76,17 @@ impl Cluster {
         control.begin(partition, true);
         self.nodes[node].queue.push_back(Request { client, at: now, partition });
         true
+    }
+
+    /// The clients of older requests leave.
+    fn give_up_before(&mut self, time: u64) {
+        let count = self.workers.len();
+        for (at, node) in self.nodes.iter_mut().enumerate() {
+            let late = node.queue.partition_point(|request| request.at < time);
+            for request in node.queue.drain(..late) {
+                self.workers[request.client % count].controls[at].end(request.partition);
+            }
+        }
     }
 
     /// Returns the requests that get their responses in this millisecond.
@@ -104,8 +119,11 @@ fn clients_that_wait_for_each_response_get_no_refusal() {
         // All clients end up at the slowest node.
         let wait_ms = 200 + rng.below(WAIT_MS_MAX - 1_000);
         let per_second = (clients as u64 * 1_000 / wait_ms).max(20);
-        let start_ms = 1 + rng.below(150);
+        // A router without CPU time needs seconds to take all clients.
+        let is_delayed = seed % 2 == 1;
+        let start_ms = 1 + rng.below(if is_delayed { 10_000 } else { 150 });
         let mut cluster = Cluster::new(rng, per_second);
+        cluster.is_delayed = is_delayed;
         let mut next_sends = vec![Vec::new(); 20_010];
         for client in 0..clients {
             next_sends[5_000 + cluster.rng.below(start_ms) as usize].push(client);
@@ -141,5 +159,31 @@ fn open_flood_of_several_nodes_is_refused_early() {
             longest_ms = waits.fold(longest_ms, u64::max);
         }
         assert!(cluster.refusals > 0 && longest_ms <= 2_000, "seed {seed}, {percent} %: {longest_ms} ms");
+    }
+}
+
+#[test]
+fn open_flood_of_a_router_without_cpu_time_is_refused_when_its_clients_leave() {
+    const PATIENCE_MS: u64 = 2_000;
+    for seed in 0..SEEDS / 4 {
+        let mut rng = Rng::new(seed);
+        let per_second = 40 + rng.below(2_000);
+        let percent = 200 + rng.below(200);
+        let mut cluster = Cluster::new(rng, per_second);
+        cluster.is_delayed = true;
+        let first_refusal = (0..10_000).find(|&now| {
+            let arrivals = (NODES as u64 * per_second * percent / 100 + cluster.rng.below(1_000)) / 1_000;
+            for _ in 0..arrivals {
+                let client = cluster.rng.index(1_000);
+                cluster.send(client, now);
+            }
+            cluster.give_up_before(now.saturating_sub(PATIENCE_MS));
+            cluster.serve(now);
+            cluster.refusals > 0
+        });
+        assert!(
+            matches!(first_refusal, Some(PATIENCE_MS..6_000)),
+            "seed {seed}, {percent} %: {first_refusal:?}"
+        );
     }
 }

@@ -50,6 +50,12 @@ impl WorkerAdmission {
         self.own.set_wait_max(wait_max);
     }
 
+    /// Changes the value of [`AdmissionControl::with_floor`].
+    #[inline]
+    pub fn set_floor(&mut self, floor: u32) {
+        self.own.floor = floor;
+    }
+
     /// [`AdmissionControl::admits`].
     #[inline]
     pub fn admits(&mut self, partition: Partition, now: impl FnOnce() -> Duration) -> bool {
@@ -59,6 +65,7 @@ impl WorkerAdmission {
         self.join();
         let control = &mut self.process.lock().control;
         control.set_wait_max(self.own.wait_max);
+        control.floor = self.own.floor;
         control.admits(partition, now)
     }
 
@@ -99,6 +106,12 @@ impl WorkerAdmission {
     #[inline]
     pub fn record_full(&mut self) {
         self.record(AdmissionControl::record_full);
+    }
+
+    /// [`AdmissionControl::record_delayed_client`].
+    #[cold]
+    pub fn record_delayed_client(&mut self) {
+        self.record(AdmissionControl::record_delayed_client);
     }
 
     /// [`AdmissionControl::fastest`], as this worker has seen it.
