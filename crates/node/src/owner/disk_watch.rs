@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use ringway_control::Impairment;
 use ringway_control::early_crashes::STEADY_AFTER;
+use ringway_proxy::edge::CpuUse;
+
+use super::weakness::Weakness;
 
 /// A batch that takes at least this long is slow: clients wait for seconds.
 const SLOW_MIN: Duration = Duration::from_secs(2);
@@ -52,6 +55,9 @@ pub(crate) struct DiskWatch {
     failures: u64,
     /// Whether other nodes cannot connect to the data port.
     is_data_port_blocked: bool,
+    /// The last result of `weakness`.
+    is_weak: bool,
+    weakness: Weakness,
     slowness: Symptom,
     starvation: Symptom,
     failing: Symptom,
@@ -95,6 +101,11 @@ impl DiskWatch {
         self.is_data_port_blocked = is_blocked;
     }
 
+    /// Records the CPU time of this node and of others. Call it before each [`Self::check`].
+    pub(crate) fn cpu_measured(&mut self, own: CpuUse, others: &[CpuUse]) {
+        self.is_weak = self.weakness.check(own, others, self.decided_claims > 0);
+    }
+
     /// The present fault, if there is one. `failures` is the total number of requests that the store has failed,
     /// `quickest_other` the time that the quickest other owner takes to store entries.
     pub(crate) fn check(
@@ -131,7 +142,7 @@ impl DiskWatch {
         let faults = [
             (is_failing, Impairment::StoreFails),
             (is_blocked, Impairment::DataPortBlocked),
-            (is_starved, Impairment::CpuStarved),
+            (is_starved || self.is_weak, Impairment::CpuStarved),
             (is_slow, Impairment::DiskSlow),
             (is_crashing, Impairment::CrashLoop),
         ];

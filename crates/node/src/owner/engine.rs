@@ -21,6 +21,7 @@ use ringway_ownership::{
     Admission, Claim, CopyProgress, Envelope, Event, ForceRefusal, ImportOrder, Message, MovePhase,
     Ownership, Reply, Role, Token, Wishes, WriteOutcome, WriteRequest, Written,
 };
+use ringway_proxy::edge::CpuUse;
 use ringway_topology::{Epoch, Owner, Partition};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::{Instant, Sleep};
@@ -538,8 +539,14 @@ impl<S: ReplicaStore> Engine<S> {
         let failures = self.outputs.counters.store_failures.get();
         // A stopping node closes its data port before the last requests have ended.
         let is_stopping = self.is_stopping || self.inputs.desired_placement.borrow().stopping;
-        let is_blocked = !is_stopping && self.links.data_port.is_blocked(now);
+        // A flood fills the accept queue of a node that lacks CPU time.
+        let is_flooded = CpuUse::latest().is_some_and(CpuUse::is_short);
+        let is_blocked = !is_stopping && !is_flooded && self.links.data_port.is_blocked(now);
         self.disk_watch.data_port_checked(is_blocked);
+        let others = self.links.cpu_reports.recent(now);
+        if let Some(own) = CpuUse::latest() {
+            self.disk_watch.cpu_measured(own, &others);
+        }
         let is_flapping = self.flap_damper.is_flapping(now, self.ownership.lead_losses());
         let fault = self.disk_watch.check(now, failures, self.ownership.quickest_append());
         let fault = fault.or(is_flapping.then_some(Impairment::LinkFlaps));

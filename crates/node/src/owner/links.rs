@@ -10,6 +10,7 @@ use ringway_topology::{Owner, SnapshotCell};
 use tokio::runtime::Handle;
 
 use super::stats::{Counters, UnsentReason};
+use crate::peer::cpu_reports::CpuReports;
 use crate::peer::data_port::DataPortReports;
 use crate::peer::link::{Link, Outbox};
 use crate::peer::seal::Sealer;
@@ -36,6 +37,7 @@ pub(crate) struct Links {
     release_at: Duration,
     /// What the peers say about this node's data port.
     pub(super) data_port: Arc<DataPortReports>,
+    pub(super) cpu_reports: Arc<CpuReports>,
 }
 
 /// The queues of the links to one peer, and the number of ticks since their last message.
@@ -69,6 +71,7 @@ impl Links {
             has_unreleased_messages: false,
             release_at: Duration::ZERO,
             data_port: Arc::default(),
+            cpu_reports: Arc::default(),
         }
     }
 
@@ -118,6 +121,7 @@ impl Links {
             snapshot: self.snapshot.clone(),
             counters: Arc::clone(&self.counters),
             data_port: Arc::clone(&self.data_port),
+            cpu_reports: Arc::clone(&self.cpu_reports),
         };
         self.runtime.spawn(link.run());
         outbox

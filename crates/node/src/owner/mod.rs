@@ -26,6 +26,7 @@ mod operator_log;
 mod permits;
 pub(crate) mod stats;
 mod unwritten;
+mod weakness;
 
 use std::any::Any;
 use std::collections::BTreeMap;

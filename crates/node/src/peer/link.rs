@@ -25,6 +25,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::client::{PeerConnection, PeerError, address};
+use super::cpu_reports::CpuReports;
 use super::data_port::DataPortReports;
 use super::seal::{Purpose, Sealer};
 use super::stream::{FrameBody, MessageStream};
@@ -212,6 +213,7 @@ pub(crate) struct Link {
     pub(crate) counters: Arc<Counters>,
     /// What the peers say about this node's data port.
     pub(crate) data_port: Arc<DataPortReports>,
+    pub(crate) cpu_reports: Arc<CpuReports>,
 }
 
 /// The state of the connection to the peer.
@@ -326,6 +328,7 @@ impl Link {
         let (connection, headers) = stream.end().await?;
         state.connection = LinkConnection::Idle(connection);
         self.data_port.read(&self.to, &headers, Clock::now());
+        self.cpu_reports.read(&self.to, &headers, Clock::now());
         self.counters.sent_batches.add(std::mem::take(&mut state.batches));
         self.counters.sent_messages.add(std::mem::take(&mut state.messages));
         state.backoff = BACKOFF_MIN;

@@ -23,11 +23,13 @@ use ringway_member::SEAL_BYTES;
 use ringway_member::clock::Clock;
 use ringway_ownership::wire::{BATCH_BYTES_MAX, HEAD_BYTES_MAX, read_messages};
 use ringway_ownership::{Message, Ownership};
+use ringway_proxy::edge::CpuUse;
 use ringway_topology::Owner;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc, oneshot, watch};
 
+use super::cpu_reports::add_report;
 use super::data_port::DataPortChecks;
 use super::export::send;
 use super::refusal::PeerRefusal;
@@ -267,6 +269,9 @@ impl<S: ReplicaStore> PeerListener<S> {
         *response.status_mut() = StatusCode::NO_CONTENT;
         if let Some(sender) = sender {
             self.data_ports.add_result(&sender, response.headers_mut());
+            if let Some(cpu_use) = CpuUse::latest() {
+                add_report(cpu_use, response.headers_mut());
+            }
         }
         Ok(response)
     }

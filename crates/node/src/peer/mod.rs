@@ -12,9 +12,11 @@
 //! | [`link`] | the queue and the connection to one peer |
 //! | [`import`] | pulling a copy of a partition |
 //! | [`data_port`] | whether nodes reach each other's data ports |
+//! | [`cpu_reports`] | the CPU time that other nodes use and lack |
 //! | [`mending`] | replacing a damaged value by the copy of another owner |
 
 pub(crate) mod client;
+pub(crate) mod cpu_reports;
 pub(crate) mod data_port;
 pub(crate) mod export;
 pub(crate) mod import;
