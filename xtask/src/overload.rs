@@ -1,4 +1,4 @@
-//! Offers a storage cluster more than it can serve, under an audit, and then a proxy with little CPU time:
+//! Offers a storage cluster more than it can serve, under an audit, and then limits one node and a proxy:
 //! `cargo xtask long overload [WORKLOAD]`.
 //!
 //! Three nodes share one core, and the proxy and the load share another. A refusal costs that core half as much as a served
@@ -9,6 +9,7 @@ mod cluster;
 mod limited_proxy;
 mod load;
 mod plot;
+mod weak_node;
 
 use std::fs;
 use std::path::Path;
@@ -26,6 +27,9 @@ const OVERLOAD_FACTORS: [f64; 2] = [2.0, 4.0];
 const USUAL_SHARE: f64 = 0.7;
 const SERVED_SHARE_MIN: f64 = 0.8;
 const REFUSAL_P99_MS_MAX: f64 = 500.0;
+/// The overload of nodes that clients use as their entry, and their least service then.
+const ENTRY_FACTOR: f64 = 3.0;
+const ENTRY_SERVED_SHARE_MIN: f64 = 0.5;
 
 /// One kind of request.
 struct Workload {
@@ -34,18 +38,32 @@ struct Workload {
     /// The share of reads among the requests for large values, which run beside the workload.
     large_read_ratio: f64,
     /// The nodes get the CPU time that they use at this rate. Busy nodes work in larger groups, and serve more with it.
-    /// The search for the highest rate begins here, too.
+    limit_rate: f64,
+    /// The search for the highest rate begins here.
     first_rate: f64,
 }
 
 const WORKLOADS: [Workload; 3] = [
-    Workload { name: "reads", flags: "--read-ratio 1", large_read_ratio: 1.0, first_rate: 1_200.0 },
-    Workload { name: "writes", flags: "--read-ratio 0", large_read_ratio: 0.5, first_rate: 1_200.0 },
+    Workload {
+        name: "reads",
+        flags: "--read-ratio 1",
+        large_read_ratio: 1.0,
+        limit_rate: 1_000.0,
+        first_rate: 1_000.0,
+    },
+    Workload {
+        name: "writes",
+        flags: "--read-ratio 0",
+        large_read_ratio: 0.5,
+        limit_rate: 200.0,
+        first_rate: 600.0,
+    },
     Workload {
         name: "values of 64 KiB",
         flags: "--read-ratio 0 --value-bytes 65536",
         large_read_ratio: 0.5,
-        first_rate: 200.0,
+        limit_rate: 100.0,
+        first_rate: 100.0,
     },
 ];
 
@@ -60,11 +78,12 @@ struct Curves {
 pub(crate) fn run(part: &str) -> Result<()> {
     let chosen: Vec<_> = WORKLOADS.iter().filter(|workload| workload.name.contains(part)).collect();
     let has_proxy = limited_proxy::NAME.contains(part);
+    let has_weak_node = weak_node::NAME.contains(part);
     ensure!(
-        has_proxy || !chosen.is_empty(),
+        has_proxy || has_weak_node || !chosen.is_empty(),
         "no workload has `{part}` in its name: {:?} and {:?}",
         WORKLOADS.map(|it| it.name),
-        limited_proxy::NAME
+        [weak_node::NAME, limited_proxy::NAME]
     );
     let program = builds::this_build()?;
     let (mut panels, mut problems) = (Vec::new(), Vec::new());
@@ -78,6 +97,9 @@ pub(crate) fn run(part: &str) -> Result<()> {
         let picture = run::target_dir().join("overload.svg");
         fs::write(&picture, plot::svg(&panels))?;
         println!("picture: {}", picture.display());
+    }
+    if has_weak_node {
+        problems.extend(weak_node::measure(&program)?);
     }
     if has_proxy {
         problems.extend(limited_proxy::measure(&program)?);
@@ -125,12 +147,22 @@ fn measure(program: &Path, workload: &Workload) -> Result<(Curves, Vec<String>)>
     // The comparison needs all nodes.
     drop(cluster);
     cluster = Cluster::start("overload/comparison", program, workload, Some(cpu_percent))?;
+    problems.extend(problem_of_nodes_as_entry(&cluster, highest)?);
     let _large = cluster.start_large_values("large", Proxy::WithoutAdmission)?;
     for rate in [USUAL_SHARE, 1.0].into_iter().chain(OVERLOAD_FACTORS).map(|factor| factor * highest) {
         let report = cluster.load("no admission", Proxy::WithoutAdmission, rate, "--duration 6s")?;
         curves.without_admission.push((rate, report.served));
     }
     Ok((curves, problems))
+}
+
+/// The nodes also route, and pay for their own refusals.
+fn problem_of_nodes_as_entry(cluster: &Cluster<'_>, highest_with_proxy: f64) -> Result<Option<String>> {
+    let search = |rate| cluster.load_at_nodes("search", rate, "4s");
+    let highest = highest_of(&rising_rates(highest_with_proxy / 3.0, search)?);
+    let served = cluster.load_at_nodes("as the entry", ENTRY_FACTOR * highest, "12s")?.served;
+    let is_low = served < highest * ENTRY_SERVED_SHARE_MIN;
+    Ok(is_low.then(|| format!("nodes as the entry serve {served:.0} of {highest:.0} requests/s")))
 }
 
 fn stop_large_values(load: AuditedLoad) -> Result<Measured> {

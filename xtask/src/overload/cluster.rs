@@ -59,7 +59,7 @@ impl<'a> Cluster<'a> {
         let mut cluster = Self { members, cpu_limit, cpu_percent: 100, dir, program, workload };
         cluster.run_load("preload", Proxy::Default, 100.0, &["--preload", "--duration", "1s"])?;
         let nodes = &cluster.members[..NODES];
-        let usual_load = || cluster.load("no limit", Proxy::Default, workload.first_rate, "--duration 4s");
+        let usual_load = || cluster.load("no limit", Proxy::Default, workload.limit_rate, "--duration 4s");
         let percent = cpu_percent.map_or_else(|| load::cpu_percent_during(nodes, usual_load), Ok)?;
         cluster.cpu_percent = percent;
         cluster.cpu_limit.change(percent)?;
@@ -89,6 +89,16 @@ impl<'a> Cluster<'a> {
     /// Sends a load whose clients wait for 2 s. Fails if its audit does.
     pub(super) fn load(&self, what: &str, proxy: Proxy, rate: f64, flags: &str) -> Result<Report> {
         self.run_load(what, proxy, rate, &flags.split(' ').chain(["--timeout", "2s"]).collect::<Vec<_>>())
+    }
+
+    /// Sends a load to all nodes, without a proxy. Its clients wait for 2 s.
+    pub(super) fn load_at_nodes(&self, what: &str, rate: f64, duration: &str) -> Result<Report> {
+        let url = |node| format!("http://{}:{DATA}", host(node));
+        let others = Vec::from_iter((1..NODES).map(url));
+        let mut flags = vec!["--duration", duration, "--timeout", "2s"];
+        flags.extend(others.iter().flat_map(|url| ["--target", url]));
+        flags.extend(self.workload.flags.split(' '));
+        load::run(self.program, what, &url(0), rate, &flags)
     }
 
     /// Kills a node under an audited load whose clients wait for the failover.

@@ -73,7 +73,7 @@ fn measure_rows(site: &Site<'_>) -> Result<Vec<String>> {
         let served_by = |program: Program| -> Result<f64> {
             let proxy = site.start_proxy(program)?;
             limit.add(&proxy)?;
-            Ok(site.load(&format!("{program:?}"), factor * highest, "--duration 10s")?.served)
+            Ok(site.load(&format!("{program:?}"), factor * highest, "--duration 20s")?.served)
         };
         let served = served_by(Program::Ringway)?;
         let of_better_peer = served_by(Program::HaProxy)?.max(served_by(Program::Nginx)?);
