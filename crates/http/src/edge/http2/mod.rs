@@ -93,6 +93,10 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> Http2Connection<T, S, C>
                 Ok(event) => self.begin(event),
                 Err(end) => return Poll::Ready(end),
             }
+            if self.wire.has_too_many_resets() {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
         }
     }
 

@@ -167,6 +167,14 @@ impl Http2Session {
         self.is_turn_late = is_late;
     }
 
+    /// Whether this turn has had more rapid resets than its limit. A late turn must then end, so that its tasks run.
+    #[inline]
+    pub(super) fn has_too_many_resets(&self) -> bool {
+        let resets_max =
+            if self.limits.isolates_streams { ISOLATED_RAPID_RESETS_MAX } else { RAPID_RESETS_MAX };
+        self.rapid_resets > resets_max
+    }
+
     /// Takes whole frames off the front of `input`, up to the next request that needs a response from the service.
     ///
     /// *Errors*: [`ConnectionFault`]. [Report it](Http2Session::fail) to the client and end the connection.
@@ -449,9 +457,7 @@ impl Http2Session {
             && stream.task.is_none()
         {
             self.rapid_resets += 1;
-            let resets_max =
-                if self.limits.isolates_streams { ISOLATED_RAPID_RESETS_MAX } else { RAPID_RESETS_MAX };
-            if self.rapid_resets > resets_max && !self.is_turn_late {
+            if self.has_too_many_resets() && !self.is_turn_late {
                 return Err(fault(Http2ErrorCode::EnhanceYourCalm, "too many streams were opened and reset"));
             }
         }

@@ -154,6 +154,12 @@ impl<T: Transport> Http2Wire<T> {
         self.state.borrow_mut().session.begin_turn(ringway_net::edge::intake::delays_arrivals());
     }
 
+    /// [`Http2Session::has_too_many_resets`].
+    #[inline]
+    pub(super) fn has_too_many_resets(&self) -> bool {
+        self.state.borrow().session.has_too_many_resets()
+    }
+
     /// Sends frames from the connection's own task.
     pub(super) fn send_frames<R>(&self, put: impl FnOnce(&mut Http2Session) -> R) -> R {
         put(&mut self.state.borrow_mut().session)

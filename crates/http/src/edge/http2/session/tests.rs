@@ -334,6 +334,7 @@ fn http2_connection_with_too_many_stream_resets_or_errors_is_closed() {
     let mut talk = Talk::after_prefaces();
     talk.session.begin_turn(true);
     rapidly(&mut talk, 1, 600).unwrap();
+    assert!(talk.session.has_too_many_resets(), "the turn must end");
     talk.session.begin_turn(false);
     assert_eq!(rapidly(&mut talk, 1_201, 21).unwrap_err().code, Http2ErrorCode::EnhanceYourCalm);
 
