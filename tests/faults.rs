@@ -370,7 +370,7 @@ fn requests_refused_for_the_concurrency_limit_are_reported() {
     Targets(&[("proxy", admin)]).assert_alerts(&["RingwayRefusesClients"], || {
         request_keys(&proxy.url, 0..400);
     });
-    assert_named(admin, &["NOT OK: ", limit, "add backends"], &["requests failed", limit, "Add backends"]);
+    assert_named(admin, &["NOT OK: ", limit, "add backends"], &["requests failed", limit, "add backends"]);
     assert_event(admin, &["requests failed", limit]);
 }
 
