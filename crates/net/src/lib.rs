@@ -23,6 +23,7 @@ pub mod counters;
 pub mod descriptors;
 pub mod edge;
 mod out_of_line;
+mod quantum;
 pub mod random;
 #[cfg(feature = "sim")]
 pub mod sim;

@@ -12,7 +12,9 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::Interest;
 use tokio::net::TcpStream;
+use tokio::task::coop::has_budget_remaining;
 
+use crate::quantum;
 use crate::socket::clear_read_readiness;
 use pipe::Pipe;
 
@@ -35,7 +37,8 @@ impl SplicedBytes {
     ///
     /// `None`: too few bytes have arrived, or there is no pipe. Read the socket as usual.
     pub fn take(source: &TcpStream, wanted: RangeInclusive<u64>) -> Option<Self> {
-        if wanted.is_empty() {
+        // Without budget, the bytes would keep their pipe until the next poll.
+        if wanted.is_empty() || !has_budget_remaining() {
             return None;
         }
         let arrived = source.try_io(Interest::READABLE, || Ok(rustix::io::ioctl_fionread(source)?)).ok()?;
@@ -73,11 +76,15 @@ impl SplicedBytes {
         target: &TcpStream,
         before: [&[u8]; 2],
     ) -> Poll<io::Result<usize>> {
+        let length = self.length;
         loop {
             ready!(target.poll_write_ready(cx))?;
             match target.try_io(Interest::WRITABLE, || self.send(target, before)) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                sent => return Poll::Ready(sent),
+                sent => {
+                    quantum::charge(cx, (length - self.length) as usize);
+                    return Poll::Ready(sent);
+                }
             }
         }
     }

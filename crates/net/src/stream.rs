@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::{self, BufRead as _};
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use futures_util::FutureExt as _;
 use socket2::SockRef;
@@ -11,6 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
 use tokio::net::TcpStream;
 use tokio_rustls::{client, server};
 
+use crate::quantum;
 use crate::socket::{PeerWatch, TlsSocket, UNSENT_BYTES_MAX, send_last};
 
 /// Bytes to and from a peer.
@@ -202,7 +203,9 @@ impl<T: TlsStream> AsyncRead for Stream<T> {
 impl<T: TlsStream> AsyncWrite for Stream<T> {
     #[inline]
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        with_inner!(&mut *self, stream => Pin::new(stream).poll_write(cx, bytes))
+        let count = ready!(with_inner!(&mut *self, stream => Pin::new(stream).poll_write(cx, bytes)))?;
+        quantum::charge(cx, count);
+        Poll::Ready(Ok(count))
     }
 
     fn poll_write_vectored(
@@ -210,7 +213,10 @@ impl<T: TlsStream> AsyncWrite for Stream<T> {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        with_inner!(&mut *self, stream => Pin::new(stream).poll_write_vectored(cx, slices))
+        let written = with_inner!(&mut *self, stream => Pin::new(stream).poll_write_vectored(cx, slices));
+        let count = ready!(written)?;
+        quantum::charge(cx, count);
+        Poll::Ready(Ok(count))
     }
 
     fn is_write_vectored(&self) -> bool {
