@@ -190,7 +190,7 @@ impl Intake {
 
     /// The number of connections that each accept queue may hold.
     pub(super) fn accept_queue_length(&self) -> i32 {
-        self.backlog.borrow().accept_queues.length()
+        self.backlog.borrow_mut().accept_queues.length(clock::now)
     }
 
     pub(super) fn set_task_loop(&self, waker: &Waker) {

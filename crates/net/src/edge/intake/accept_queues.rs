@@ -28,7 +28,17 @@ const SURPLUS_PER_ROUND: u32 = 64;
 
 /// What a worker has seen of its accept queues.
 #[derive(Debug, Default)]
-pub(super) struct AcceptQueues(Option<Wait>);
+pub(super) struct AcceptQueues {
+    wait: Option<Wait>,
+    /// It outlasts an empty queue, because the clients of a flood still repeat their connects.
+    flood: Option<Flood>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Flood {
+    until: Instant,
+    length: i32,
+}
 
 /// The time since the queues were last seen empty, if a round has used up its connections.
 #[derive(Debug)]
@@ -37,8 +47,6 @@ struct Wait {
     window: Range<Instant>,
     accepted: u32,
     departures: u32,
-    length: i32,
-    flood_until: Instant,
     /// At most this many connections are left from before the queues were shortened.
     surplus: u32,
     surplus_of_round: u32,
@@ -55,24 +63,22 @@ pub(super) enum Departure {
 impl AcceptQueues {
     /// Records that a round may take no further connection.
     pub(super) fn record_waiting(&mut self, now: Instant) {
-        let wait = self.0.get_or_insert_with(|| Wait {
+        let wait = self.wait.get_or_insert_with(|| Wait {
             since: now,
             window: now..now + WINDOW,
             accepted: 0,
             departures: 0,
-            length: LISTEN_BACKLOG,
-            flood_until: now,
             surplus: 0,
             surplus_of_round: 0,
         });
         if now >= wait.window.end {
-            wait.end_window(now);
+            self.flood = wait.end_window(now, self.flood);
         }
         wait.surplus_of_round = wait.surplus.min(SURPLUS_PER_ROUND);
     }
 
     pub(super) fn record_accepted(&mut self) {
-        if let Some(wait) = &mut self.0 {
+        if let Some(wait) = &mut self.wait {
             wait.accepted += 1;
             wait.surplus = wait.surplus.saturating_sub(1);
         }
@@ -80,7 +86,7 @@ impl AcceptQueues {
 
     /// Records that the client of an accepted connection has left.
     pub(super) fn record_departure(&mut self) -> Departure {
-        let Some(wait) = &mut self.0 else { return Departure::Counted };
+        let Some(wait) = &mut self.wait else { return Departure::Counted };
         wait.departures += 1;
         if wait.surplus_of_round == 0 {
             return Departure::Counted;
@@ -90,42 +96,43 @@ impl AcceptQueues {
     }
 
     pub(super) fn record_empty(&mut self) {
-        self.0 = None;
+        self.wait = None;
     }
 
     pub(super) fn has_waiting(&self) -> bool {
-        self.0.is_some()
+        self.wait.is_some()
     }
 
     /// Whether connections may have waited longer than their clients.
     pub(super) fn is_stale(&self, now: Instant) -> bool {
-        self.0.as_ref().is_some_and(|wait| now >= wait.since + STALE_TIME)
+        self.wait.as_ref().is_some_and(|wait| now >= wait.since + STALE_TIME)
     }
 
     /// Whether many clients have left the queues lately.
     pub(super) fn is_flooded(&self, now: Instant) -> bool {
-        self.0.as_ref().is_some_and(|wait| now < wait.flood_until)
+        self.has_waiting() && self.flood.is_some_and(|flood| now < flood.until)
     }
 
-    /// The number of connections that each queue may hold.
-    pub(super) fn length(&self) -> i32 {
-        self.0.as_ref().map_or(LISTEN_BACKLOG, |wait| wait.length)
+    /// The number of connections that each queue may hold. Reads the clock only after a flood.
+    pub(super) fn length(&mut self, now: impl FnOnce() -> Instant) -> i32 {
+        self.flood.take_if(|flood| now() >= flood.until);
+        self.flood.map_or(LISTEN_BACKLOG, |flood| flood.length)
     }
 }
 
 impl Wait {
-    fn end_window(&mut self, now: Instant) {
-        if self.departures >= DEPARTURES_MIN.max(self.accepted / ACCEPTED_PER_DEPARTURE) {
-            self.flood_until = now + FLOOD_TIME;
-        }
-        let length = if now < self.flood_until { self.short_length(now) } else { LISTEN_BACKLOG };
-        if self.length == LISTEN_BACKLOG && length < LISTEN_BACKLOG {
+    /// Returns what has become of the flood.
+    fn end_window(&mut self, now: Instant, flood: Option<Flood>) -> Option<Flood> {
+        let do_clients_leave = self.departures >= DEPARTURES_MIN.max(self.accepted / ACCEPTED_PER_DEPARTURE);
+        let until = if do_clients_leave { Some(now + FLOOD_TIME) } else { flood.map(|flood| flood.until) };
+        let length = self.short_length(now);
+        if do_clients_leave && flood.is_none() {
             self.surplus = (LISTEN_BACKLOG - length).unsigned_abs();
         }
-        self.length = length;
         self.window = now..now + WINDOW;
         self.accepted = 0;
         self.departures = 0;
+        until.map(|until| Flood { until, length })
     }
 
     fn short_length(&self, now: Instant) -> i32 {
@@ -173,7 +180,7 @@ mod tests {
 
         fn step(&mut self, arrivals: usize) {
             self.now += STEP;
-            let room = (self.queues.length() as usize).saturating_sub(self.arrival_times.len());
+            let room = (self.length() as usize).saturating_sub(self.arrival_times.len());
             self.arrival_times.extend(std::iter::repeat_n(self.now, room.min(arrivals)));
             self.dropped += arrivals.saturating_sub(room);
             let mut share = self.accepts_per_step;
@@ -190,6 +197,10 @@ mod tests {
                 }
             }
             self.queues.record_waiting(self.now);
+        }
+
+        fn length(&mut self) -> i32 {
+            self.queues.length(|| self.now)
         }
 
         fn run(&mut self, steps: u32, arrivals_per_step: u64) {
@@ -209,8 +220,24 @@ mod tests {
             listener.run(6_000, arrivals);
             let percent = listener.served * 100 / (6_000 * accepts);
             assert!(percent >= 80, "seed {seed}: {percent} %");
-            listener.run(500, 0);
-            assert_eq!(listener.queues.length(), LISTEN_BACKLOG, "seed {seed}");
+            listener.run(1_500, 0);
+            assert_eq!(listener.length(), LISTEN_BACKLOG, "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn repeated_connects_after_an_empty_moment_build_no_new_backlog() {
+        for seed in 0..SEEDS {
+            let mut rng = Rng::new(seed);
+            let accepts = 2 + rng.below(10);
+            let mut listener = Listener::new(accepts, Duration::from_secs(1));
+            listener.run(400, accepts * 8);
+            while listener.queues.has_waiting() {
+                listener.step(0);
+            }
+            listener.run(100, accepts * 8);
+            listener.run(100, 0);
+            assert_eq!(listener.arrival_times.len(), 0, "seed {seed}");
         }
     }
 
