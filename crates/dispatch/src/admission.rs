@@ -8,7 +8,7 @@ use ringway_net::edge::{CpuUse, intake};
 use ringway_route::admission::WorkerAdmission;
 use ringway_route::{AdmissionControl, Delivery, Reason, ServiceTimes};
 use ringway_topology::Partition;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::{AttemptTarget, Dispatcher, Node, RoutedRequest, Upload};
 
@@ -52,6 +52,8 @@ pub struct AdmittedAttempt<'t> {
     partition: Partition,
     /// The attempt needs a permit of this window before it is sent.
     pub window: Option<&'t Semaphore>,
+    /// A long wait for that permit can end in a refusal.
+    is_revocable: bool,
 }
 
 /// Asks whether the target may get a request. `None`: admission does not apply. On a detour, the node that forwards
@@ -77,7 +79,7 @@ pub fn admit<'t>(
     let is_short = cpu_use.is_some_and(CpuUse::is_short);
     control.set_floor(kind.floor(is_short));
     if request.progress.attempts == 1 {
-        // Only a storage node measures its CPU time, which it shares with its own backlog. A proxy that the connections
+        // Only a storage node publishes its use of CPU time, which it shares with its own backlog. A proxy that the connections
         // of a flood saturate for a moment must still refuse early.
         let is_delayed = || is_short || (cpu_use.is_some() && intake::delays_arrivals());
         let is_delayed_client = request.pool.clients.borrow_mut().record_request(is_delayed);
@@ -86,7 +88,8 @@ pub fn admit<'t>(
         }
     }
     // Only its repeat finds out whether a write was applied.
-    if request.progress.delivery == Delivery::NotSent && !control.admits(partition, || dispatcher.now()) {
+    let is_refusable = request.progress.delivery == Delivery::NotSent;
+    if is_refusable && !control.admits(partition, || dispatcher.now()) {
         if is_short || intake::is_saturated() {
             return Err(Reason::Overloaded);
         }
@@ -101,7 +104,7 @@ pub fn admit<'t>(
     } else {
         is_near_read.then_some(&node.read_window)
     };
-    Ok(Some(AdmittedAttempt { control: cell, partition, window }))
+    Ok(Some(AdmittedAttempt { control: cell, partition, window, is_revocable: is_refusable && is_short }))
 }
 
 impl RequestKind {
@@ -135,7 +138,21 @@ impl RequestKind {
     }
 }
 
-impl AdmittedAttempt<'_> {
+impl<'t> AdmittedAttempt<'t> {
+    /// Waits for a permit of [`Self::window`].
+    ///
+    /// # Errors
+    /// [`Reason::Overloaded`], if an overload has begun while the attempt waited for this process's own CPU time.
+    pub async fn wait_for_permit(&self) -> Result<Option<SemaphorePermit<'t>>, Reason> {
+        let Some(window) = self.window else { return Ok(None) };
+        let since = clock::now();
+        let permit = window.acquire().await.ok();
+        if self.is_revocable && !self.control.borrow().admits_after(clock::now() - since) {
+            return Err(Reason::Overloaded);
+        }
+        Ok(permit)
+    }
+
     /// Records that the node has served the request.
     #[inline]
     pub fn record_service(self, dispatcher: &Dispatcher, request: &RoutedRequest<'_>, upload: &impl Upload) {

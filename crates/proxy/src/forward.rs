@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use http::{Response, StatusCode};
-use ringway_dispatch::{AttemptFailure, Node, NodeRefusal, Pool, RoutedRequest};
+use ringway_dispatch::{AdmittedAttempt, AttemptFailure, Node, NodeRefusal, Pool, RoutedRequest};
 use ringway_http::body::replayable::ReplayableBody;
 use ringway_http::out_of_line;
 use ringway_http::upstream::{
@@ -12,7 +12,6 @@ use ringway_http::upstream::{
     UpstreamPools, UpstreamResponseError,
 };
 use ringway_route::Reason;
-use tokio::sync::Semaphore;
 
 use crate::claim::Claim;
 use crate::forward_http2::forward_http2;
@@ -74,8 +73,8 @@ pub(crate) struct AttemptState<'a> {
     pub(crate) wait_terms: &'a dyn Fn() -> (Fallback, Duration),
     /// Whether the request may take a connection that its backend may be about to close.
     pub(crate) resend: Resend,
-    /// [`AdmittedAttempt::window`](ringway_dispatch::AdmittedAttempt::window).
-    pub(crate) window: Option<&'a Semaphore>,
+    /// `None` if admission does not apply.
+    pub(crate) admitted: Option<&'a AdmittedAttempt<'a>>,
     /// At least a part of the request was, or may have been, sent.
     pub(crate) sent: Cell<bool>,
     /// What was wrong with the node's response.
@@ -99,9 +98,11 @@ pub(crate) fn forward(
             *response_slot = Some(out_of_line(forward_http2(attempt_request, attempt)).await?);
             return Ok(());
         }
-        let _permit = match attempt.window.map(|window| window.try_acquire().or(Err(window))) {
+        let _permit = match attempt.admitted.and_then(|it| Some(it.window?.try_acquire().or(Err(it)))) {
             Some(Ok(permit)) => Some(permit),
-            Some(Err(window)) => out_of_line(window.acquire()).await.ok(),
+            Some(Err(admitted)) => {
+                out_of_line(admitted.wait_for_permit()).await.map_err(AttemptFailure::RequestFailed)?
+            }
             None => None,
         };
         let wait = |(fallback, time_left)| {

@@ -78,7 +78,7 @@ pub(crate) fn send(
                 deadline: shared.deadline(),
                 wait_terms: &move || wait_terms(core, shared, purpose),
                 resend: resend(shared, target),
-                window: admitted.as_ref().and_then(|admitted| admitted.window),
+                admitted: admitted.as_ref(),
                 sent: Cell::new(false),
                 response_fault: &shared.facts.response_fault,
                 open_write: shared.facts.open_request.as_ref().filter(|_| !shared.routed.is_safe()),

@@ -197,8 +197,8 @@ impl AdmissionControl {
         self.round.is_full = true;
     }
 
-    /// Records a new client that may have waited for the router's own CPU time. Such clients prove no growth. But slow
-    /// responses prove an overload when clients leave after that.
+    /// Records a new client that may have waited for the router's own CPU time. The growth of a backlog with such a
+    /// client proves nothing. But slow responses prove an overload when clients leave after that.
     #[cold]
     pub fn record_delayed_client(&mut self) {
         self.round.has_delayed_clients = true;
@@ -253,6 +253,9 @@ impl AdmissionControl {
             && backlog.departures >= DEPARTURES_MIN.max(backlog.responses / RESPONSES_PER_DEPARTURE);
         if (round.is_full || do_clients_leave) && self.open > OPEN_MIN {
             return true;
+        }
+        if backlog.has_delayed_clients {
+            return false;
         }
         let surplus = i64::from(round.arrivals) - i64::from(round.responses);
         let new_clients = match (round.clients, self.clients) {

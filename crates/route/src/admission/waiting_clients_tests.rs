@@ -140,6 +140,47 @@ fn clients_that_wait_for_each_response_get_no_refusal() {
     }
 }
 
+/// A worker notices its lack of CPU time late, and some workers have none.
+#[test]
+fn waiting_clients_get_no_refusal_if_only_some_are_known_to_be_delayed() {
+    for seed in 0..SEEDS / 2 {
+        let mut rng = Rng::new(seed);
+        let clients = 200 + rng.index(1_800);
+        let per_second = (clients as u64 * 1_000 / (2_000 + rng.below(4_000))).max(20);
+        let start_ms = 300 + rng.index(1_000);
+        let mut cluster = Cluster::new(rng, per_second);
+        let mut next_sends = vec![Vec::new(); 10_010];
+        for client in 0..clients {
+            next_sends[5_000 + client * start_ms / clients].push(client);
+        }
+        for now in 0..10_000 {
+            for request in cluster.serve(now as u64) {
+                next_sends[now + cluster.rng.index(5)].push(request.client);
+            }
+            for client in std::mem::take(&mut next_sends[now]) {
+                cluster.is_delayed = now > 5_100 && cluster.rng.below(2) == 0;
+                cluster.send(client, now as u64);
+            }
+        }
+        assert_eq!(cluster.refusals, 0, "seed {seed}: {clients} clients, {per_second} requests a second");
+    }
+}
+
+#[test]
+fn long_wait_in_the_router_ends_in_a_refusal_only_in_overload() {
+    let mut cluster = Cluster::new(Rng::new(0), 100);
+    let admits_after = |cluster: &Cluster, wait_ms| {
+        cluster.workers[0].controls.iter().all(|control| control.admits_after(Duration::from_millis(wait_ms)))
+    };
+    assert!(admits_after(&cluster, WAIT_MS_MAX));
+    for now in 0..5_000 {
+        cluster.send(now as usize, now);
+        cluster.serve(now);
+    }
+    assert!(cluster.refusals > 0);
+    assert_eq!([500, 501].map(|wait_ms| admits_after(&cluster, wait_ms)), [true, false]);
+}
+
 #[test]
 fn open_flood_of_several_nodes_is_refused_early() {
     for seed in 0..SEEDS {

@@ -69,6 +69,13 @@ impl WorkerAdmission {
         control.admits(partition, now)
     }
 
+    /// Whether an admitted request is still sent after it has waited this long in the router. In overload, the oldest
+    /// requests are those whose clients leave next.
+    #[must_use]
+    pub fn admits_after(&self, wait: Duration) -> bool {
+        wait <= self.own.wait_max / 2 || !self.process.0.is_overloaded.load(Ordering::Relaxed)
+    }
+
     /// [`AdmissionControl::begin`].
     #[inline]
     pub fn begin(&mut self, partition: Partition, is_new: bool) {

@@ -80,7 +80,7 @@ impl Side {
         let request_body = ReplayableBody::new(body, 64 << 10);
         let response_fault = Cell::new(None);
         let attempt = AttemptState {
-            window: None,
+            admitted: None,
             connections: &self.connections,
             node: &self.node,
             request_body: &request_body,
@@ -656,7 +656,7 @@ fn request_counts_as_sent_after_its_first_byte() {
         let request = plain_request(&parts, transfer.start_attempt());
         let malformed = Cell::new(None);
         let attempt = AttemptState {
-            window: None,
+            admitted: None,
             connections: &side.connections,
             node: &side.node,
             request_body: &transfer,
