@@ -17,6 +17,7 @@ use crate::cookies::Cookies;
 use crate::cost::Periods;
 use crate::exchange::{ClientConnection, RequestResult};
 use crate::http2::Http2Connections;
+use crate::idle::IdleClients;
 use crate::keys::Keys;
 use crate::observer::Timeline;
 use crate::options::Options;
@@ -90,8 +91,7 @@ pub(crate) struct TargetConnections {
     /// With HTTP/2, this and the following fields are about streams.
     open_connections: Cell<usize>,
     connections_max: usize,
-    /// Idle connections. The most recently used one is taken first, so that few connections stay busy.
-    idle: RefCell<Vec<Rc<ConnectionSlot>>>,
+    idle: RefCell<IdleClients<Rc<ConnectionSlot>>>,
     queue: RefCell<VecDeque<ScheduledRequest>>,
 }
 
@@ -143,7 +143,7 @@ impl Engine {
             http2: Http2Connections::new(target.uses_tls()),
             open_connections: Cell::new(0),
             connections_max,
-            idle: RefCell::default(),
+            idle: RefCell::new(IdleClients::new()),
             queue: RefCell::default(),
         };
         let (mut targets, mut addresses) = (Vec::new(), Vec::new());
@@ -340,7 +340,7 @@ impl Engine {
         }
         self.in_flight.set(self.in_flight.get() + 1);
         let connections = &self.targets[job.target_index];
-        if let Some(slot) = connections.idle.borrow_mut().pop() {
+        if let Some(slot) = connections.idle.borrow_mut().take() {
             slot.job.replace(Some(job));
             slot.wakeup.notify_one();
         } else if connections.open_connections.get() < connections.connections_max {
@@ -369,7 +369,7 @@ impl Engine {
                     next = self.targets[target_index].queue.borrow_mut().pop_front();
                 }
             }
-            self.targets[target_index].idle.borrow_mut().push(slot.clone());
+            self.targets[target_index].idle.borrow_mut().add(slot.clone(), client.is_connected());
             slot.wakeup.notified().await;
             next = slot.job.take();
         }

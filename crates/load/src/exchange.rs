@@ -235,6 +235,13 @@ impl Engine {
     }
 }
 
+impl ClientConnection {
+    /// Whether the last request has left the connection open.
+    pub(crate) fn is_connected(&self) -> bool {
+        !matches!(self.link, Link::Closed)
+    }
+}
+
 impl Link {
     fn is_usable(&mut self) -> bool {
         match self {

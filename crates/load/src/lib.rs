@@ -34,6 +34,7 @@ mod former_names;
 mod header;
 mod histogram;
 mod http2;
+mod idle;
 mod keys;
 mod lateness;
 mod moves;
