@@ -61,7 +61,9 @@ fn measure_rows(site: &Site<'_>) -> Result<Vec<String>> {
         load::cpu_percent_during(&proxy, || site.load("no limit", FIRST_RATE, "--duration 4s"))?;
     let limit = CpuLimit::new("overload-proxy", cpu_percent, CPU_PERIOD)?;
     limit.add(&proxy[0])?;
-    let highest = highest_of(&rising_rates(FIRST_RATE, |rate| site.load("search", rate, "--duration 4s"))?);
+    // Few connections are opened once, so the search finds the rate of requests, and not that of handshakes.
+    let search = |rate| site.load("search", rate, "--connections 64 --warmup 1s --duration 3s");
+    let highest = highest_of(&rising_rates(FIRST_RATE, search)?);
     println!("  the highest rate is {highest:.0}/s with {cpu_percent} % of a core");
     let mut problems = Vec::new();
     let errors = site.load_after_peak(highest)?.errors;

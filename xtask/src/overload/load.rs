@@ -29,9 +29,10 @@ pub(super) struct Report {
 /// Sends requests at a fixed rate, and prints a line that begins with `what`.
 pub(super) fn run(program: &Path, what: &str, target: &str, rate: f64, flags: &[&str]) -> Result<Report> {
     let program = program.to_string_lossy();
-    let load = format!(
-        "load --target {target} --rate {rate:.0} --keys 1000 --connections 9000 --max-error-rate 1 --json -"
-    );
+    let mut load = format!("load --target {target} --rate {rate:.0} --keys 1000 --max-error-rate 1 --json -");
+    if !flags.contains(&"--connections") {
+        load += " --connections 9000";
+    }
     let args = [&["--cpu-list", CORE_OF_CLIENTS, &program], &load.split(' ').collect::<Vec<_>>()[..], flags];
     let json = run::capture("taskset", &args.concat())?;
     let number = |field| first_number(&json, field).with_context(|| format!("the report has no `{field}`"));
