@@ -136,6 +136,13 @@ fn lasting_refusals_for_an_overloaded_node_raise_an_alert() {
     }
 }
 
+#[test]
+fn workers_that_stay_saturated_raise_an_alert() {
+    for (per_second, expected) in [(0, &[][..]), (1, &["RingwayLacksCpuTime"])] {
+        assert_firing(&proxy_series(&[("workers_saturated_seconds_total", "", 900.0, per_second)]), expected);
+    }
+}
+
 /// Series of one proxy for promtool: each with its labels, its first value and its growth per second.
 fn proxy_series(series: &[(&str, &str, f64, u32)]) -> Vec<Value> {
     let encode = |(name, labels, first, per_second): &(&str, &str, f64, u32)| {

@@ -78,6 +78,14 @@ groups:
             connections_max: `ss -tn` on this machine shows which client has the connections; stop it, or raise
             edge.connections_max. open_files: raise LimitNOFILE= of systemd.
 
+      - alert: RingwayLacksCpuTime
+        expr: rate(ringway_workers_saturated_seconds_total[5m]) > 0.5
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Requests wait for the CPU time of {{ $labels.instance }}"
+          next: Raise its CPU limit and edge.workers, add proxies, or send fewer requests.
+
       - alert: RingwayNodeOverloaded
         expr: sum by (cluster, node) (rate(ringway_upstream_overload_refusals_total[2m])) > 0
         for: 3m

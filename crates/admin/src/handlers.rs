@@ -117,7 +117,7 @@ async fn show(state: &Arc<AdminState>, page: &AdminPage<'_>, request: Request<In
         AdminPage::Overview => overview::overview(state).await,
         AdminPage::Owners => overview::owners(state, request.uri().query()).await,
         AdminPage::Report => json_or_refusal(own_report(sources, &map).await),
-        AdminPage::CpuWait => json(&sources.store.as_ref().and_then(|node| (node.cpu_wait)())),
+        AdminPage::CpuWait => json(&sources.store.as_ref().and_then(|_| (sources.cpu_wait)())),
         AdminPage::Partitions => partitions(sources, &map, &request).await,
         AdminPage::Partition(number) => json_or_refusal(partition(sources, &map, number).await),
         AdminPage::Events => events(sources, request.uri().query()),
@@ -335,7 +335,7 @@ pub(super) async fn report(sources: &AdminSources, map: &Map) -> Option<HereView
         replace_after_seconds: Some(store.replace_after.as_secs_f64()),
         store: Some(store.id.to_string()),
         at_ms: Some(wall_generation()),
-        cpu_wait: (store.cpu_wait)(),
+        cpu_wait: (sources.cpu_wait)(),
         ..report
     })
 }

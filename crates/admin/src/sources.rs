@@ -72,6 +72,8 @@ pub struct AdminSources {
     pub restart: Option<RestartHandle>,
     /// The processes that hot restarts have replaced, and that still run.
     pub old_processes: Arc<dyn Fn() -> Vec<crate::api::OldProcessView> + Send + Sync>,
+    /// How long the process waits for CPU time.
+    pub cpu_wait: Arc<dyn Fn() -> Option<CpuWaitView> + Send + Sync>,
     /// Recent events.
     pub events: EventLog,
     /// Spreads orders to the other members; `None` with listed backends.
@@ -119,6 +121,7 @@ impl AdminSources {
             reloader: None,
             restart: None,
             old_processes: Arc::new(Vec::new),
+            cpu_wait: Arc::new(|| None),
             events,
             member,
             group,
@@ -192,8 +195,6 @@ pub struct NodeSources {
     pub id: StoreId,
     /// The node's store.
     pub store: Arc<dyn NodeStore>,
-    /// How long the node waits for CPU time.
-    pub cpu_wait: Arc<dyn Fn() -> Option<CpuWaitView> + Send + Sync>,
 }
 
 /// The store of a storage node.

@@ -11,8 +11,11 @@ use ringway_reason::finding::{Code, Finding, Severity, Subject};
 use super::NodeFacts;
 use crate::api::{CpuWaitView, MapView};
 
-/// A node lacks CPU time if it waits for a CPU during this share of the time, in percent.
-const WAIT_PERCENT_MIN: u8 = 50;
+/// A process lacks CPU time if it waits for a CPU during this share of the time, in percent.
+pub(crate) const WAIT_PERCENT_MIN: u8 = 50;
+/// For a process whose workers lack CPU time.
+pub(super) const CPU_TIME_REMEDY: &str =
+    "raise its CPU limit and `edge.workers`, add proxies, or send fewer requests";
 const REMEDY: &str = "raise its CPU limit, or take other work off its machine";
 
 /// Adds a finding for each node whose lack of CPU time explains other findings. These symptoms lose their guesses about

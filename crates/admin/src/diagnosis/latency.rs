@@ -6,6 +6,8 @@ use std::time::Duration;
 use ringway_proxy::metrics::Durations;
 use ringway_reason::finding::{Code, Finding, Subject};
 
+use super::cpu_shortage::CPU_TIME_REMEDY;
+
 /// The responses of at least this time are compared with earlier ones.
 const RECENT: Duration = Duration::from_secs(10);
 /// Time between two samples that are kept.
@@ -18,6 +20,7 @@ const RECENT_COUNT_MIN: u64 = 5;
 const USUAL_COUNT_MIN: u64 = 10;
 /// After this time, the slow responses count as usual.
 const SLOW_TIME_MAX: Duration = Duration::from_secs(3_600);
+const OWN_CAUSE: &str = "this process lacks CPU time";
 
 /// A pool is slow if a quantile of the recent responses exceeds `slow_min`, and `times_min` times a quantile of the
 /// earlier ones.
@@ -41,6 +44,8 @@ pub(crate) struct LatencyHistory {
     /// Totals, oldest first.
     samples: VecDeque<(Duration, Durations)>,
     slowdown: Option<Slowdown>,
+    /// When this process has last lacked CPU time.
+    shortage_at: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -51,11 +56,16 @@ struct Slowdown {
     share: &'static str,
     recent_time: Duration,
     usual_time: Duration,
+    /// This process has lacked CPU time while it served the recent responses.
+    is_own: bool,
 }
 
 impl LatencyHistory {
-    /// Judges the totals at the time `now`.
-    pub(crate) fn add(&mut self, now: Duration, totals: &Durations) {
+    /// Judges the totals at the time `now`. `lacks_cpu_time` is about this process, and that time.
+    pub(crate) fn add(&mut self, now: Duration, totals: &Durations, lacks_cpu_time: bool) {
+        if lacks_cpu_time {
+            self.shortage_at = Some(now);
+        }
         let known = self.slowdown.take().filter(|slowdown| now < slowdown.since + SLOW_TIME_MAX);
         self.slowdown = self.judge(now, totals, known);
         if self.samples.back().is_none_or(|(last, _)| now >= *last + SAMPLE_INTERVAL) {
@@ -68,7 +78,7 @@ impl LatencyHistory {
 
     fn judge(&self, now: Duration, totals: &Durations, known: Option<Slowdown>) -> Option<Slowdown> {
         let mut old = self.samples.iter().rev().filter(|(at, _)| *at + RECENT <= now).take(12);
-        let (_, start) = old.find(|(_, start)| totals.since(start).count() >= RECENT_COUNT_MIN)?;
+        let (start_at, start) = old.find(|(_, start)| totals.since(start).count() >= RECENT_COUNT_MIN)?;
         let recent = totals.since(start);
         let (since, usual) = match known {
             Some(Slowdown { since, usual, .. }) => (since, usual),
@@ -79,16 +89,23 @@ impl LatencyHistory {
             let is_slow = time > rule.slow_min.max(usual_time * rule.times_min);
             (is_slow && usual.count() >= USUAL_COUNT_MIN).then_some((rule.words, time))
         })?;
-        Some(Slowdown { since, share, recent_time, usual_time: usual.quantile(0.5)?, usual })
+        let is_own = self.shortage_at >= Some(*start_at);
+        Some(Slowdown { since, share, recent_time, usual_time: usual.quantile(0.5)?, usual, is_own })
     }
 
     /// `unit`: what clients send.
     pub(super) fn finding(&self, unit: &str) -> Option<Finding> {
-        let Slowdown { share, recent_time, usual_time, .. } = self.slowdown.as_ref()?;
+        let Slowdown { share, recent_time, usual_time, is_own, .. } = self.slowdown.as_ref()?;
         let [recent, usual] = [recent_time, usual_time].map(|time| time.as_secs_f64() * 1e3);
         let fault = format!(
             "{unit} have become slow: {share} of them take {recent:.0} ms or more, and {usual:.1} ms was usual"
         );
+        if *is_own {
+            let fault = format!("{fault}, because {OWN_CAUSE}");
+            let mut finding = Finding::warning(Code::Slow, Subject::Pool, fault, CPU_TIME_REMEDY);
+            finding.clues.because = Some(OWN_CAUSE.to_owned());
+            return Some(finding);
+        }
         let remedy = "`ringway top` shows which backends are slow; if all are, look at what they share, such as a database";
         Some(Finding::warning(Code::Slow, Subject::Pool, fault, remedy))
     }
@@ -105,7 +122,7 @@ mod tests {
         let (mut history, histogram) = (LatencyHistory::default(), Histogram::default());
         let is_slow = |at: &u64| {
             milliseconds(*at).into_iter().for_each(|time| histogram.observe(Duration::from_millis(time)));
-            history.add(Duration::from_secs(*at), &Durations::sum_of([&histogram]));
+            history.add(Duration::from_secs(*at), &Durations::sum_of([&histogram]), false);
             history.finding("requests").is_some()
         };
         (0..seconds).filter(is_slow).collect()
@@ -122,6 +139,29 @@ mod tests {
             last - first + 1,
             "the warning does not end because slowness becomes usual"
         );
+    }
+
+    #[test]
+    fn slowdown_names_the_backends_only_if_this_process_had_enough_cpu_time() {
+        for (rate, length) in [(1, 30), (5, 12), (50, 8), (50, 600), (2_000, 3)] {
+            let (mut history, histogram) = (LatencyHistory::default(), Histogram::default());
+            let own = 60..60 + length;
+            let of_backends = own.end + 700..own.end + 760;
+            let mut findings = Vec::new();
+            for at in 0..of_backends.end {
+                let time = if own.contains(&at) || of_backends.contains(&at) { 1_500 } else { 2 };
+                (0..rate).for_each(|_| histogram.observe(Duration::from_millis(time)));
+                history.add(Duration::from_secs(at), &Durations::sum_of([&histogram]), own.contains(&at));
+                findings.extend(history.finding("requests").map(|finding| (at, finding)));
+            }
+            let causes = Vec::from_iter(findings.iter().map(|(_, finding)| finding.clues.because.is_some()));
+            assert!(causes.contains(&true) && causes.contains(&false), "{rate}/s for {length} s");
+            for (at, finding) in findings {
+                let is_of_backends = of_backends.contains(&at);
+                assert_eq!(finding.to_string().contains("backends"), is_of_backends, "{at} s: {finding}");
+                assert_eq!(finding.to_string().contains(OWN_CAUSE), !is_of_backends, "{at} s: {finding}");
+            }
+        }
     }
 
     #[test]

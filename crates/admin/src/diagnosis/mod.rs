@@ -16,7 +16,7 @@
 
 mod causes;
 mod cluster;
-mod cpu_shortage;
+pub(crate) mod cpu_shortage;
 pub(crate) mod latency;
 mod process;
 pub(crate) mod requests;

@@ -71,7 +71,7 @@ pub(super) fn findings(own: &OwnFacts<'_>, members: &MembersView, map: &MapView)
     if let Some(remedy) = own.slow_remedy {
         findings
             .iter_mut()
-            .filter(|it| it.code == Code::Slow)
+            .filter(|it| it.code == Code::Slow && it.clues.because.is_none())
             .for_each(|slow| slow.remedy = Some(remedy.to_owned()));
     }
     findings.extend(hot_key);

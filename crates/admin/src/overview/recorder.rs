@@ -14,6 +14,7 @@ use ringway_reason::finding::{Code, Finding, Subject};
 use super::{assess, follow_owners};
 use crate::api::{FindingView, TableView};
 use crate::diagnosis::Diagnosis;
+use crate::diagnosis::cpu_shortage::WAIT_PERCENT_MIN;
 use crate::diagnosis::requests::{FailureChange, Role, Standards};
 use crate::events::EventLog;
 use crate::hot::{self, HotView};
@@ -35,6 +36,13 @@ pub(super) struct Recorder {
     tables: BTreeMap<String, (u64, u64)>,
 }
 
+/// What a step knows of the whole process.
+#[derive(Clone, Copy)]
+struct Step {
+    now: Duration,
+    lacks_cpu_time: bool,
+}
+
 /// The findings of the last diagnosis, and those that have events.
 #[derive(Default)]
 pub(super) struct ReportedFindings {
@@ -48,6 +56,7 @@ impl Recorder {
     pub(super) fn record(&mut self, process: &Arc<AdminState>) {
         let Some(metrics) = &process.metrics else { return };
         let (now, totals) = (Clock::now(), metrics.traffic()());
+        let step = Step { now, lacks_cpu_time: self.lacks_cpu_time(process, now, &totals) };
         let routing = (process.sources.routing)();
         if !routing.pools.is_empty() {
             let TrafficTotals { requests, failed, abandoned, held, .. } = totals;
@@ -71,7 +80,7 @@ impl Recorder {
             totals.outside_pools(|route| routing.policies.get(route).is_some_and(|it| it.pool.is_some()));
         add_traffic(
             process,
-            now,
+            step,
             &with_pooled_successes(&outside, &totals, process.sources.has_pools_only),
             outside,
         );
@@ -83,13 +92,22 @@ impl Recorder {
             let is_new = pool.overview.past().traffic.is_empty();
             let before = self.last.as_ref().filter(|_| is_new).map(|(at, last)| (*at, part(last)));
             for (at, traffic) in before.into_iter().chain([(now, part(&totals))]) {
-                add_traffic(&pool, at, &traffic.clone(), traffic);
+                add_traffic(&pool, Step { now: at, ..step }, &traffic.clone(), traffic);
             }
             find_hot_row(process, &pool, &own);
             finish_step(&pool, now);
         }
         self.report_tables(&process.sources.events, &process.sources.tables.views());
         self.last = Some((now, totals));
+    }
+
+    /// Whether the process waits for a CPU, or work has waited for its workers during most of this step.
+    fn lacks_cpu_time(&self, process: &AdminState, now: Duration, totals: &TrafficTotals) -> bool {
+        let is_saturated = |(at, last): &(Duration, TrafficTotals)| {
+            totals.saturated.saturating_sub(last.saturated) > now.saturating_sub(*at) / 2
+        };
+        let wait = (process.sources.cpu_wait)().unwrap_or_default();
+        wait.percent >= WAIT_PERCENT_MIN || self.last.as_ref().is_some_and(is_saturated)
     }
 
     fn report_tables(&mut self, events: &EventLog, tables: &[TableView]) {
@@ -134,7 +152,8 @@ fn with_pooled_successes(
     judged
 }
 
-fn add_traffic(state: &AdminState, now: Duration, judged: &TrafficTotals, traffic: TrafficTotals) {
+fn add_traffic(state: &AdminState, step: Step, judged: &TrafficTotals, traffic: TrafficTotals) {
+    let Step { now, lacks_cpu_time } = step;
     let sources = &state.sources;
     let role = match &sources.store {
         Some(_) => Role::Node,
@@ -155,7 +174,7 @@ fn add_traffic(state: &AdminState, now: Duration, judged: &TrafficTotals, traffi
     let mut past = state.overview.past();
     let changes = past.requests.add(now, judged, standards);
     if !sources.has_pools_only {
-        past.latency.add(now, &traffic.durations);
+        past.latency.add(now, &traffic.durations, lacks_cpu_time);
     }
     past.traffic.add(now, traffic);
     drop(past);
@@ -219,9 +238,14 @@ fn for_log(finding: &Finding) -> String {
     Finding { fault, ..finding.clone() }.to_string()
 }
 
-/// Whether keys move between other servers than before. The figures follow the colon.
+/// Whether keys move between other servers than before, or a slowdown has another cause.
 fn is_next_stage(before: &Finding, finding: &Finding) -> bool {
-    finding.code == Code::KeysMoving && before.fault.split(':').next() != finding.fault.split(':').next()
+    match finding.code {
+        // The figures follow the colon.
+        Code::KeysMoving => before.fault.split(':').next() != finding.fault.split(':').next(),
+        Code::Slow => before.clues.because != finding.clues.because,
+        _ => false,
+    }
 }
 
 impl ReportedFindings {

@@ -1,4 +1,4 @@
-//! The latest measurement of this process's CPU time. Only a storage node measures.
+//! The latest measurement of this process's CPU time. Only a storage node publishes one.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

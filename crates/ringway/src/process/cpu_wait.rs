@@ -1,8 +1,7 @@
-//! Measures how long a storage node waits for CPU time.
+//! Measures how long a process waits for CPU time.
 //!
 //! Linux counts the time for which each thread is runnable and does not run. That time grows under the CPU limit of a
-//! control group, and on a crowded machine. Each sample counts the thread that has waited longest. The workers
-//! and the ownership protocol get each sample as a [`CpuUse`].
+//! control group, and on a crowded machine. Each sample counts the thread that has waited longest.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs;
@@ -25,7 +24,7 @@ const PEAK_TIME: Duration = Duration::from_secs(300);
 
 const METRICS: &[Metric<Duration>] = &[Metric::counter(
     "cpu_wait_seconds_total",
-    "Time that the most delayed thread waited for a CPU. At a rate of 0.5 or more, the node lacks CPU time.",
+    "Time that the most delayed thread waited for a CPU. At a rate of 0.5 or more, the process lacks CPU time.",
     |total| vec![Series::new(total.as_secs_f64())],
 )];
 
@@ -33,11 +32,13 @@ const METRICS: &[Metric<Duration>] = &[Metric::counter(
 type ThreadWaits = BTreeMap<i32, Duration>;
 
 /// Starts the measurement, and registers its metric. The measurement ends when the metrics and the result are dropped.
+/// `on_sample` gets the use of each second.
 ///
 /// # Errors
 /// The metric is already registered.
 pub(super) fn observe(
     metrics: &Metrics,
+    on_sample: fn(CpuUse),
 ) -> Result<Arc<dyn Fn() -> Option<CpuWaitView> + Send + Sync>, RegisterError> {
     let (sender, history) = watch::channel(WaitHistory::default());
     let scraped = history.clone();
@@ -47,7 +48,7 @@ pub(super) fn observe(
             let threads = read_thread_waits().unwrap_or_default();
             sender.send_modify(|history| history.add(Clock::now(), cpu_time(), threads));
             if let Some(cpu_use) = sender.borrow().last_use() {
-                cpu_use.publish();
+                on_sample(cpu_use);
             }
             tokio::time::sleep(SAMPLE_INTERVAL).await;
         }

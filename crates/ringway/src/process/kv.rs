@@ -15,6 +15,7 @@ use ringway_member::{Goodbye, Member, MemberOptions, NodeRecord};
 use ringway_node::{
     EarlyCrashes, Identity, Node, NodeOptions, NodeParts, OwnerHandle, OwnerOptions, OwnerParts, Readmission,
 };
+use ringway_proxy::edge::CpuUse;
 use ringway_proxy::metrics::Metrics;
 use ringway_proxy::{ClaimHints, ClusterFeed, RouteOptions, RoutingOptions};
 use ringway_topology::settings::CONTRACT_VERSION;
@@ -81,7 +82,7 @@ pub(crate) async fn start(mut config: KvConfig) -> anyhow::Result<RunningNode> {
     metrics.show_routes([ringway_node::KEY_PATH]);
     log::register_metrics(&metrics)?;
     process_metrics::observe(&metrics)?;
-    let cpu_wait = cpu_wait::observe(&metrics)?;
+    let cpu_wait = cpu_wait::observe(&metrics, CpuUse::publish)?;
     let early_crashes = EarlyCrashes::read(identity.data_dir());
     let data = serve(&config, &identity, &early_crashes, &me, &store, feed, &metrics)?;
     let route = RouteOptions { part: config.node.part.clone(), ..RouteOptions::store() };
@@ -111,6 +112,7 @@ pub(crate) async fn start(mut config: KvConfig) -> anyhow::Result<RunningNode> {
     let mut sources = AdminSources::new(id, (&member).into(), Arc::new(move || Arc::clone(&routing)));
     sources.unserved = unserved;
     sources.hosts = hosts;
+    sources.cpu_wait = cpu_wait;
     certificates.show_in(&mut sources);
     if let Some(owner) = data.owner() {
         events::follow_owner(owner, sources.events.clone());
@@ -122,7 +124,6 @@ pub(crate) async fn start(mut config: KvConfig) -> anyhow::Result<RunningNode> {
         replace_after,
         id: me.store,
         store: Arc::new(store_pages),
-        cpu_wait,
     });
     let admin = admin.serve(sources, &metrics)?;
     Ok(RunningNode {

@@ -136,6 +136,7 @@ pub(crate) async fn start(
     cluster.observe(&metrics, &unserved)?;
     control_metrics::observe_proxy(&metrics)?;
     process_metrics::observe(&metrics)?;
+    let cpu_wait = super::cpu_wait::observe(&metrics, drop)?;
     let events = cluster.sources();
     let redis = RedisPools::start(&pools, &data_plane);
     redis.observe(&metrics)?;
@@ -204,6 +205,7 @@ pub(crate) async fn start(
     let mut sources = AdminSources::new(id.to_string(), events, routing);
     sources.ramp = Some(reloader.ramp());
     sources.health_path = health_path;
+    sources.cpu_wait = cpu_wait;
     let parts = ReloadableParts {
         proxy: reloader.clone(),
         backends: cluster.reloader(),

@@ -6,6 +6,7 @@ use ringway_reason::Reason;
 use ringway_reason::finding::{Code, Finding, Severity, Subject};
 
 use super::{CURRENT, FAILURES_MIN, Judge, Role, Sample};
+use crate::diagnosis::cpu_shortage::CPU_TIME_REMEDY;
 
 /// Largest number of nodes that the finding names.
 const NODES_NAMED_MAX: usize = 8;
@@ -31,12 +32,11 @@ impl Judge<'_> {
             if is_current { "lacks" } else { "lacked" },
             time.as_secs().min(60),
         );
-        let remedy = "raise its CPU limit and `edge.workers`, add proxies, or send fewer requests";
         let is_problem = is_current && unserved >= FAILURES_MIN;
         let severity = if is_problem { Severity::Problem } else { Severity::Warning };
         Some(Finding {
             severity,
-            ..Finding::problem(Code::WorkersSaturated, Subject::Process, fault, remedy)
+            ..Finding::problem(Code::WorkersSaturated, Subject::Process, fault, CPU_TIME_REMEDY)
         })
     }
 
