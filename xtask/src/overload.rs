@@ -48,8 +48,8 @@ const WORKLOADS: [Workload; 3] = [
         name: "reads",
         flags: "--read-ratio 1",
         large_read_ratio: 1.0,
-        limit_rate: 1_000.0,
-        first_rate: 1_000.0,
+        limit_rate: 3_000.0,
+        first_rate: 2_000.0,
     },
     Workload {
         name: "writes",
