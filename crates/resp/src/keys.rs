@@ -144,9 +144,35 @@ pub fn slot(key: &[u8]) -> u32 {
     u32::from(crc16(hash_tag(key).unwrap_or(key))) % SLOTS
 }
 
+/// A pattern for `together` that fits a key and the keys of its application, such as `bull:*` for `bull:mail:wait`.
+/// `None` if the key does not begin with a name.
+#[must_use]
+pub fn prefix_pattern(key: &[u8]) -> Option<String> {
+    const PREFIX_BYTES_MAX: usize = 40;
+    let start = &key[..key.len().min(PREFIX_BYTES_MAX)];
+    let name_length =
+        start.iter().take_while(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(byte)).count();
+    let length = match start.get(name_length) {
+        Some(b':') if name_length > 0 => name_length + 1,
+        _ => start.iter().take_while(|byte| byte.is_ascii_alphabetic() || **byte == b'_').count(),
+    };
+    (length > 0).then(|| format!("{}*", start[..length].escape_ascii()))
+}
+
+/// The line for `redis` in a pool's settings that makes one group of these patterns.
+#[must_use]
+pub fn together_setting<'p>(patterns: impl IntoIterator<Item = &'p str>) -> String {
+    let quoted: Vec<String> = patterns.into_iter().map(|pattern| format!("\"{pattern}\"")).collect();
+    match quoted.as_slice() {
+        [pattern] => format!("together: [{pattern}]"),
+        _ => format!("together: [[{}]]", quoted.join(", ")),
+    }
+}
+
 /// The text between the first `{` and the next `}`, unless it is empty.
 #[inline]
-fn hash_tag(key: &[u8]) -> Option<&[u8]> {
+#[must_use]
+pub fn hash_tag(key: &[u8]) -> Option<&[u8]> {
     let rest = &key[key.iter().position(|byte| *byte == b'{')? + 1..];
     Some(&rest[..rest.iter().position(|byte| *byte == b'}')?]).filter(|tag| !tag.is_empty())
 }

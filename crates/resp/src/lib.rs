@@ -12,6 +12,7 @@
 //! | [`script`] | finds which data a script uses |
 //! | [`keys`] | maps a key to its hash |
 //! | [`merge`] | makes one reply of the replies of several servers |
+//! | [`miss`] | replies to reads in place of a server without keys |
 //!
 //! # Invariants
 //!
@@ -26,6 +27,7 @@ mod inline;
 pub mod keys;
 pub mod label;
 pub mod merge;
+pub mod miss;
 pub mod modules;
 mod number;
 pub mod reply;

@@ -1,9 +1,32 @@
 //! Which data a Lua script uses, as far as its text shows. A script that computes the name of a command is not seen through.
 
+use std::collections::BTreeSet;
+
 /// The commands whose result depends on all keys of a database.
 const OVER_ALL_KEYS: [&str; 6] = ["dbsize", "flushall", "flushdb", "keys", "randomkey", "scan"];
 /// The commands that use no key.
 const WITHOUT_DATA: [&str; 8] = ["command", "echo", "info", "ping", "publish", "pubsub", "spublish", "time"];
+
+/// Commands with more than one key. So are those whose names end with `store`.
+const WITH_SEVERAL_KEYS: [&str; 17] = [
+    "bitop",
+    "copy",
+    "del",
+    "exists",
+    "lmove",
+    "mget",
+    "mset",
+    "msetnx",
+    "pfmerge",
+    "rename",
+    "renamenx",
+    "rpoplpush",
+    "sdiff",
+    "sinter",
+    "smove",
+    "sunion",
+    "unlink",
+];
 
 /// The data that a script uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,6 +68,85 @@ fn first_literal(arguments: &[u8]) -> Option<&[u8]> {
     matches!(rest[0], b'\'' | b'"' | b']').then_some(name)
 }
 
+/// Whether a script may use a key that it does not declare. Only a script in which every call plainly names an item of
+/// `KEYS` passes, so the usual error is a false alarm.
+#[must_use]
+pub fn may_build_keys(script: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(script);
+    let code = text.lines().map(|line| line.split_once("--").map_or(line, |(code, _)| code));
+    let tokens: Vec<&str> = code.flat_map(tokens_of).collect();
+    let names = names_of_declared_keys(&tokens);
+    (0..tokens.len()).any(|position| match &tokens[position..] {
+        ["call" | "pcall", "(", "'" | "\"", command, "'" | "\"", arguments @ ..] => {
+            !has_declared_keys(&command.to_ascii_lowercase(), arguments, &names)
+        }
+        ["call" | "pcall", ..] | ["KEYS", "[", _, "]", "=", "KEYS", ..] => true,
+        _ => false,
+    })
+}
+
+/// The words and the single signs of a line.
+fn tokens_of(line: &str) -> impl Iterator<Item = &str> {
+    let is_sign = |character: char| !character.is_alphanumeric() && character != '_';
+    let pieces = line.split_inclusive(is_sign).flat_map(move |piece| {
+        let (word, sign) = piece.split_at(piece.trim_end_matches(is_sign).len());
+        [word, sign.trim()]
+    });
+    pieces.filter(|token| !token.is_empty())
+}
+
+/// The variables to which a script assigns nothing but items of `KEYS`. A function's parameter could hide any of them.
+fn names_of_declared_keys<'t>(tokens: &[&'t str]) -> BTreeSet<&'t str> {
+    let mut declared = BTreeSet::new();
+    let mut others = BTreeSet::new();
+    for position in 0..tokens.len() {
+        let (name, value) = match &tokens[position..] {
+            ["function", ..] => return BTreeSet::new(),
+            [name, "in", "ipairs" | "pairs", "(", "KEYS", ")", ..] => {
+                declared.insert(*name);
+                continue;
+            }
+            [_, "=", "=", ..] => continue,
+            // The first value belongs to the first name of the list.
+            [name, "=", ..] if tokens[..position].ends_with(&[","]) => (*name, &[][..]),
+            [name, "=" | "in", value @ ..] | [name, ",", _, "=", value @ ..] => (*name, value),
+            _ => continue,
+        };
+        if after_declared_key(value, &BTreeSet::new()).is_some() {
+            declared.insert(name);
+        } else {
+            others.insert(name);
+        }
+    }
+    &declared - &others
+}
+
+fn has_declared_keys(command: &str, mut arguments: &[&str], names: &BTreeSet<&str>) -> bool {
+    if WITHOUT_DATA.contains(&command) {
+        return true;
+    }
+    let has_several_keys = WITH_SEVERAL_KEYS.contains(&command) || command.ends_with("store");
+    while let [",", argument @ ..] = arguments {
+        match after_declared_key(argument, names) {
+            Some([")", ..]) => return true,
+            Some([",", ..]) if !has_several_keys => return true,
+            Some(rest) => arguments = rest,
+            None => break,
+        }
+    }
+    false
+}
+
+/// What follows an expression that is nothing but a declared key.
+fn after_declared_key<'a, 't>(expression: &'a [&'t str], names: &BTreeSet<&str>) -> Option<&'a [&'t str]> {
+    let rest = match expression {
+        ["KEYS", "[", _, "]", rest @ ..] | ["unpack", "(", "KEYS", ")", rest @ ..] => rest,
+        [name, rest @ ..] if names.contains(name) => rest,
+        _ => return None,
+    };
+    (!matches!(rest, ["." | ":" | "and" | "or", ..])).then_some(rest)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -58,6 +160,48 @@ mod tests {
                 let script = format!("local t = redis.call('TIME') return {call}{arguments}");
                 assert_eq!(Reach::of(script.as_bytes()), Reach::AllKeys, "{script}");
             }
+        }
+    }
+
+    #[test]
+    fn built_key_is_found_in_every_form_and_position() {
+        let keys = [
+            "KEYS[1] .. ':' .. ARGV[1]",
+            "KEYS[1]..ARGV[1]",
+            "ARGV[1]",
+            "'jobs'",
+            "string.format('%s:%s', KEYS[1], ARGV[1])",
+            "table.concat({KEYS[1], ARGV[1]}, ':')",
+            "KEYS[1]:sub(2)",
+            "redis.call('GET', KEYS[1])",
+        ];
+        let forms = [
+            "return redis.call('RPUSH', @, 1)",
+            "local key = @\nreturn redis.pcall(\"llen\", key)",
+            "local key = KEYS[1] key = @ return redis.call('llen', key)",
+            "local first, key = KEYS[1], @ return redis.call('llen', key)",
+            "return server.call('RPOPLPUSH', KEYS[1], @)",
+            "local run = redis.call return run('GET', @)",
+            "local key = KEYS[1] local function get(key) return redis.call('GET', key) end return get(@)",
+            "redis.call('GET', KEYS[1]) -- first\nreturn redis.call(ARGV[2], @)",
+        ];
+        for script in forms.iter().flat_map(|form| keys.map(|key| form.replace('@', key))) {
+            assert!(may_build_keys(script.as_bytes()), "{script}");
+        }
+    }
+
+    #[test]
+    fn script_that_names_only_declared_keys_builds_none() {
+        for script in [
+            "return ARGV[1] .. KEYS[1]",
+            "if redis.call(\"get\",KEYS[1]) == ARGV[1] then return redis.call(\"del\",KEYS[1]) end",
+            "-- We call it once.\r\nlocal t = redis.call('TIME') redis.call('ZADD', KEYS[1], t[1], ARGV[1] .. t[2])",
+            "local key, now = KEYS[1], ARGV[1] if key == '' then return end return redis.call('zrem', key, now)",
+            "for _, key in ipairs(KEYS) do redis.call('PEXPIRE', key, 5) end",
+            "for i = 1, #KEYS do redis.call('INCR', KEYS[i]) end return redis.call('MGET', unpack(KEYS))",
+            "return redis.call('RPOPLPUSH', KEYS[1], KEYS[2])",
+        ] {
+            assert!(!may_build_keys(script.as_bytes()), "{script}");
         }
     }
 
