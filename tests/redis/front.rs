@@ -153,8 +153,25 @@ fn stop_tells_clients_that_asked_to_move_and_serves_them_meanwhile() {
     assert!(with_address.read().ends_with(" 14 redis.example:6379]"));
     assert_eq!(with_address.call("INCR a"), "1");
     assert!(without_address.read().ends_with(" 14 nil]"));
-    assert_eq!([ordinary.read(), blocked.read()], ["closed", "closed"]);
+    assert_eq!(ordinary.read(), "closed");
+    servers[0].client().call("RPUSH jobs mail");
+    assert_eq!([blocked.read(), blocked.read()], ["[jobs mail]", "closed"]);
     drop((with_address, without_address, ordinary, blocked));
+    assert!(proxy.process.wait().success());
+}
+
+#[test]
+fn stop_closes_a_client_only_after_its_transaction() {
+    let servers = [RedisServer::start()];
+    let mut proxy = RedisProxy::start(&config(&servers, "", "edge: { drain_time: 10m }"));
+    let [mut watching, mut queueing, mut idle] = std::array::from_fn(|_| proxy.client());
+    assert_eq!([watching.call("WATCH a"), queueing.call("MULTI"), idle.call("PING")], ["OK", "OK", "PONG"]);
+    proxy.process.signal("TERM");
+    assert_eq!(idle.read(), "closed");
+    assert_eq!(watching.call("GET a; MULTI; INCR a; EXEC"), "nil; OK; QUEUED; [1]");
+    assert_eq!(queueing.call("INCR a; EXEC"), "QUEUED; [2]");
+    assert_eq!([watching.read(), queueing.read()], ["closed", "closed"]);
+    drop((watching, queueing, idle));
     assert!(proxy.process.wait().success());
 }
 

@@ -43,6 +43,7 @@ fn commands_that_wait_during_a_hold_get_the_replies_of_one_server() {
         eventually("all readers wait", || {
             (source.client().info("blocked_clients") == KEYS.to_string()).then_some(())
         });
+        proxy.client().call_each(0..KEYS, "SET b# 0");
         let mut begun = start("WATCH b#; MULTI; INCR b#");
         for client in &mut begun {
             assert_eq!([(); 3].map(|()| client.read()), ["OK", "OK", "QUEUED"]);
@@ -80,11 +81,7 @@ fn commands_that_wait_during_a_hold_get_the_replies_of_one_server() {
                 .for_each(|mut it| assert_eq!(read(&mut it, replies.split(';').count()), replies));
         }
         for mut client in watching {
-            let replies = read(&mut client, 5);
-            assert!(
-                ["OK; OK; QUEUED; nil; nil", "OK; OK; QUEUED; [1]; 1"].contains(&replies.as_str()),
-                "{replies}"
-            );
+            assert_eq!(read(&mut client, 5), "OK; OK; QUEUED; [1]; 1");
         }
         for (number, mut reader) in
             readers.into_iter().enumerate().chain(late_readers.into_iter().enumerate())
@@ -92,7 +89,9 @@ fn commands_that_wait_during_a_hold_get_the_replies_of_one_server() {
             assert_eq!(reader.read(), format!("[[s{number} [[2-1 [f new]]]]]"));
         }
         for (number, mut client) in begun.into_iter().enumerate() {
-            assert_eq!(client.call(&format!("INCR b{number}; EXEC; GET b{number}")), "QUEUED; nil; nil");
+            let has_stayed = source.client().call(&format!("EXISTS b{number}")) == "1";
+            let expected = if has_stayed { "QUEUED; [1 2]; 2" } else { "QUEUED; nil; 0" };
+            assert_eq!(client.call(&format!("INCR b{number}; EXEC; GET b{number}")), expected);
         }
         assert!(servers.iter().all(|server| server.client().call("KEYS s*") != "[]"));
     }

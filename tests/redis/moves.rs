@@ -34,7 +34,7 @@ fn stalled_clean_up(lines_of_target: &str) -> ([RedisServer; 2], RedisProxy) {
     let proxy = RedisProxy::in_front_of(&servers[..1]);
     proxy.client().fill(KEYS);
     servers[0].client().call("ACL SETUSER default -pttl -unlink");
-    proxy.begin_move(&config(&servers[1..], "", PATIENT).replace("r1:", "r2:"));
+    proxy.begin_move_with(&config(&servers[1..], "", PATIENT).replace("r1:", "r2:"), &["--delete-hidden"]);
     proxy.operate(&["pause"]);
     eventually("no mover can empty the target", || {
         servers[1].client().call("GET ringway:record").contains("\"is_paused\":true").then_some(())
@@ -58,8 +58,7 @@ fn crash_target([source, target]: &mut [RedisServer; 2], proxy: &RedisProxy) {
 
 /// What `ringway check --servers` prints about a proxy's file.
 fn checked(proxy: &RedisProxy) -> String {
-    let output = run(&["check", "--servers", proxy.file("proxy.yaml").to_str().unwrap()]);
-    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    proxy.check_servers(&[]).1
 }
 
 #[test]
@@ -140,7 +139,7 @@ fn replaced_server_hands_over_types_expiry_databases_and_waiting_clients() {
     reader.send("XREAD BLOCK 0 STREAMS stream 1-1");
     eventually("both clients wait", || (old.client().info("blocked_clients") == "2").then_some(()));
 
-    proxy.begin_move(&config([&new], "", PATIENT).replace("r1:", "r2:"));
+    proxy.begin_move_with(&config([&new], "", PATIENT).replace("r1:", "r2:"), &["--delete-hidden"]);
     // No server reports these changes of a stream.
     eventually("the stream is copied", || (new.client().call("EXISTS stream") == "1").then_some(()));
     client.call("XREADGROUP GROUP group worker STREAMS stream >; XGROUP CREATE stream late 0");

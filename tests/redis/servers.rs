@@ -203,8 +203,23 @@ impl RedisProxy {
 
     /// Loads a file, and begins the move that `ringway status` then offers.
     pub(crate) fn begin_move(&self, config: &str) {
+        self.begin_move_with(config, &[]);
+    }
+
+    /// Like [`Self::begin_move`], with further flags.
+    pub(crate) fn begin_move_with(&self, config: &str, flags: &[&str]) {
         self.reload(config);
-        self.operate(&["commit", &self.offered_digest("warning: "), "--move"]);
+        self.operate(&[&["commit", &self.offered_digest("warning: "), "--move"], flags].concat());
+    }
+
+    /// The exit code and the output of `ringway check --servers` for this proxy's file.
+    pub(crate) fn check_servers(&self, flags: &[&str]) -> (i32, String) {
+        let output =
+            run(&[&["check", "--servers", self.file("proxy.yaml").to_str().unwrap()], flags].concat());
+        (
+            output.status.code().unwrap(),
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
+        )
     }
 
     /// Waits until no keys are moving.

@@ -57,15 +57,15 @@ fn clients_that_add_by_watch_lose_no_update() {
 }
 
 #[test]
-fn transaction_is_not_executed_if_its_keys_were_not_watched_all_the_time() {
+fn transaction_gets_an_error_if_its_keys_were_not_watched_all_the_time() {
     let servers = three_servers();
     let proxy = RedisProxy::in_front_of(&servers);
     let mut client = proxy.client();
     client.call("WATCH a");
     servers.iter().for_each(|server| _ = server.client().call("CLIENT KILL TYPE normal"));
-    assert!(!client.call("MULTI; SET a 1; EXEC").ends_with("[OK]"));
-    assert!(client.call("WATCH a b; MULTI; SET a 1; EXEC").ends_with("; nil"));
-    assert!(client.call("WATCH a; SELECT 1; SELECT 0; MULTI; SET a 1; EXEC").ends_with("; nil"));
+    assert_has(&client.call("MULTI; SET a 1; EXEC"), "QUEUED; -ERR ringway: ");
+    assert_has(&client.call("WATCH a b; MULTI; SET a 1; EXEC"), "QUEUED; -EXECABORT");
+    assert_has(&client.call("WATCH a; SELECT 1; SELECT 0; MULTI; SET a 1; EXEC"), "QUEUED; -EXECABORT");
     assert_eq!(client.call("GET a"), "nil");
 }
 

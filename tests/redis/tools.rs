@@ -156,7 +156,7 @@ fn dashboard_shows_every_metric_of_redis() {
     let selectors = names.map(|(name, kind)| {
         format!("ringway_redis_{name}{}{{", if kind == "histogram" { "_bucket" } else { "" })
     });
-    assert_eq!(selectors.inspect(|selector| assert_has(&dashboard, selector)).count(), 13);
+    assert_eq!(selectors.inspect(|selector| assert_has(&dashboard, selector)).count(), 15);
 }
 
 #[test]

@@ -94,7 +94,8 @@ fn pipeline_keeps_its_order_and_its_scripts_through_a_planned_failover() {
     );
     assert_eq!(client.read(), "0");
     assert_has(&second.client().call("INFO commandstats"), "cmdstat_publish:calls=1");
-    assert_eq!([watcher.read(), watcher.call("GET w")], ["nil", "nil"]);
+    assert!(watcher.read().starts_with('-'), "nil would say that the key has changed");
+    assert_eq!(watcher.call("GET w"), "nil");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringway_dispatch::protocol::MoveFlags;
 use ringway_dispatch::{CommitFailure, KeyLocation, PoolProtocol};
 use ringway_topology::Map;
 use serde::Deserialize;
@@ -18,6 +19,8 @@ use crate::{AdminSources, CommitView, PauseView};
 struct MoveRequest {
     hold_max_ms: Option<u64>,
     allow_eviction: bool,
+    allow_scripts: bool,
+    delete_hidden: bool,
 }
 
 /// Why no pool of a process with nothing but pools serves a key. A rolling update must not go on then.
@@ -54,17 +57,21 @@ pub(super) async fn commit_and_move(
     by: &str,
 ) -> Result<CommitView, AdminRefusal> {
     let request = if body.is_empty() { Ok(MoveRequest::default()) } else { serde_json::from_slice(body) };
-    let MoveRequest { hold_max_ms, allow_eviction } = request.map_err(|error| {
+    let request: MoveRequest = request.map_err(|error| {
         AdminRefusal::bad_request(
             "bad_body",
             error.to_string(),
-            "send no body, or `hold_max_ms` and `allow_eviction`",
+            "send no body, or some of `hold_max_ms`, `allow_eviction`, `allow_scripts` and `delete_hidden`",
         )
     })?;
-    let (protocol, hold_max) = (of_digest(sources, digest), hold_max_ms.map(Duration::from_millis));
-    let Some((protocol, commit)) = protocol
-        .as_deref()
-        .and_then(|it| Some((it, it.commit_and_move_with(digest, hold_max, allow_eviction)?)))
+    let mut flags = MoveFlags::default();
+    flags.hold_max = request.hold_max_ms.map(Duration::from_millis);
+    flags.allows_eviction = request.allow_eviction;
+    flags.allows_scripts = request.allow_scripts;
+    flags.deletes_hidden_keys = request.delete_hidden;
+    let protocol = of_digest(sources, digest);
+    let Some((protocol, commit)) =
+        protocol.as_deref().and_then(|it| Some((it, it.commit_and_move_by(digest, flags)?)))
     else {
         let next =
             "check the digest; a storage cluster moves its keys without `--move`, and a table moves none";

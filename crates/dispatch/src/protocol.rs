@@ -59,10 +59,29 @@ pub trait PoolProtocol: Send + Sync {
         self.commit_and_move(digest)
     }
 
+    /// Like [`Self::commit_and_move`], with all flags of `ringway commit --move`.
+    fn commit_and_move_by<'c>(&'c self, digest: &'c str, flags: MoveFlags) -> Option<Commit<'c>> {
+        self.commit_and_move_with(digest, flags.hold_max, flags.allows_eviction)
+    }
+
     /// Pauses such a move, or resumes it. `None`: the protocol moves no keys.
     fn pause_move(&self, _is_paused: bool) -> Option<Commit<'_>> {
         None
     }
+}
+
+/// What an operator allows a move of keys to do.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MoveFlags {
+    /// `--hold-max`.
+    pub hold_max: Option<Duration>,
+    /// `--allow-eviction`.
+    pub allows_eviction: bool,
+    /// `--delete-hidden`.
+    pub deletes_hidden_keys: bool,
+    /// `--allow-scripts`.
+    pub allows_scripts: bool,
 }
 
 /// The fixed properties of a protocol.

@@ -53,8 +53,7 @@ mutants! {
 
     /// 2: Unsent commands stay with their former server.
     KeepsUnsentAtSource {
-        "link/mod.rs": "let queued = self.queue.take_all().into_iter();"
-            => "let queued = if {on} { Vec::new() } else { self.queue.take_all() }.into_iter();",
+        "link/mod.rs": "let mut taken = Vec::new();" => "if {on} { return Vec::new(); } let mut taken = Vec::new();",
     }
 
     /// 2: A commit is reported as refused although its deciding write may have arrived.
@@ -147,6 +146,16 @@ mutants! {
     /// 6: A read is repeated although its client has sent a write after it.
     RepeatsReadAfterWrite {
         "link/queue.rs": "!losing_clients.contains(&client)" => "({on} || !losing_clients.contains(&client))",
+    }
+
+    /// 4: Commands wait for `hold.time` in spite of `when_down: miss`.
+    WaitsInsteadOfMissing {
+        "link/mod.rs": "Some(HOLD_TIME_BEFORE_MISS)" => "Some(if {on} { Duration::MAX } else { HOLD_TIME_BEFORE_MISS })",
+    }
+
+    /// 4: A silent server keeps its connection in spite of `when_down: miss`.
+    AwaitsSilentCache {
+        "link/mod.rs": "if misses =>" => "if misses && !{on} =>",
     }
 
     /// 6: A script's `READONLY` needs no proof.
@@ -318,14 +327,35 @@ mutants! {
         "link/mod.rs": "server.excused_until.max(since)" => "if {on} { since } else { server.excused_until.max(since) }",
     }
 
-    /// A hold fails `WATCH` and its transaction.
+    /// A hold ends the connection that watches keys.
     MoveFailsWatch {
-        "link/mod.rs": "Purpose::Commands => Output::Unwatched" => "Purpose::Commands if !{on} => Output::Unwatched",
+        "link/watch.rs": "&& conditions.stamp.is_some()" => "&& conditions.stamp.is_some() && !{on}",
     }
 
-    /// A transaction with an unknown outcome gets nil.
-    MoveGivesNilInDoubt {
-        "link/mod.rs": "let lost = self.queue.restart();" => "let lost = if {on} && self.has_state { Vec::new() } else { self.queue.restart() };",
+    /// A hold does not wait for a young transaction.
+    MoveCutsYoungTransaction {
+        "link/mod.rs": "self.has_young_transaction(now)" => "self.has_young_transaction(now) && !{on}",
+    }
+
+    /// A transaction whose connection has ended gets nil.
+    MoveGivesNilForLostWatch {
+        "link/watch.rs": "Self::Moved => None," => "Self::Moved => None, Self::Interrupted(_) if {on} => None,",
+    }
+
+    /// A transaction goes to a new connection, which watches no key.
+    MoveSendsTransactionUnwatched {
+        "link/watch.rs": "let Some(watch) = &mut self.watch else { return };"
+            => "if {on} && loss != WatchLoss::Moved { return; } let Some(watch) = &mut self.watch else { return };",
+    }
+
+    /// A target deletes its hidden keys without the operator's flag.
+    MoveDeletesHiddenKeys {
+        "mover/state.rs": "self.keeps_hidden_keys && !self.is_compared" => "self.keeps_hidden_keys && !self.is_compared && !{on}",
+    }
+
+    /// A move that is taken back cleans up a target that it has not searched.
+    MoveCleansUnsearchedTarget {
+        "mover/mod.rs": "if scene.state.awaits_search()" => "if scene.state.awaits_search() && !{on}",
     }
 
     /// A read is sent again with `$`.

@@ -163,6 +163,10 @@ codes! {
     Paused: "paused", "A client has paused the pool";
     /// A client's requests use keys that they do not declare.
     UndeclaredKeys: "undeclared_keys", "A client uses keys that it does not declare";
+    /// A backend refuses the newest password, and takes a former one.
+    PasswordRefused: "password_refused", "{} refuse[s|] the new password";
+    /// The file of a password cannot be used, and the last password stays in use.
+    PasswordUnreadable: "password_unreadable", "A password cannot be read";
     /// The process cannot serve yet.
     NotReady: "not_ready", "The process is not ready";
     /// The backends have not had their first health check.

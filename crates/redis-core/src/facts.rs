@@ -81,6 +81,8 @@ pub struct ServerFacts {
     pub verdict: Verdict,
     /// Since when the server has been waiting for the record in force. It gets no commands with keys meanwhile.
     pub held_since: Option<Duration>,
+    /// Only a move holds the server, to switch some of its keys. Its fence waits for open transactions.
+    pub is_switching_keys: bool,
     /// A move may keep the server from replying until this time. The timeouts of commands count from then on.
     pub excused_until: Duration,
     /// The edition that its connections must be named after. `None` if the servers keep no record.

@@ -2,17 +2,22 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ringway_reason::failure::Failure;
 use ringway_reason::finding::{Code, Finding, Severity, Subject};
+use ringway_resp::keys::KeyRules;
 use ringway_resp::{merge, modules};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::keeper::{Keeper, Standing, Watchers, is_undecided};
 use crate::layout::Layout;
+use crate::link::WhenDown;
 use crate::mover::{Move, Stage};
 use crate::record::{Edition, LIBRARY};
+use crate::script_uses::ScriptUses;
+use crate::settings::Settings;
 use crate::watcher::{Report, TroubleKind, Watcher};
 
 /// A warning about a past event lasts this long.
@@ -30,6 +35,10 @@ pub struct Usage {
     pub single_server_commands: Option<(u64, String)>,
     /// The SHA-1 or the name of the first script or function that may use data without naming a key.
     pub keyless_script: Option<String>,
+    /// The scripts that may build keys.
+    pub scripts: Arc<ScriptUses>,
+    /// A server that has lately refused the newest password, and has got a former one.
+    pub refusing_server: Option<String>,
     /// A server that has lately served a client with a cache, and tracks no keys.
     pub untracked_server: Option<String>,
     /// A server, and a replica of it that has lately failed a read within its lease.
@@ -120,7 +129,7 @@ pub(crate) fn of_layout(
     let commit = move_offer(&digest).unwrap_or_else(|obstacle| {
         format!(
             "remove what prevents a move: {obstacle}; only if stored keys may be lost, run `ringway commit {digest}`; a \
-             pool with `redis.cache: true` needs no commit"
+             pool with `redis.cache: true` needs no commit, and moves no keys"
         )
     });
     // A proxy cannot tell a new list from one that has missed a commit.
@@ -205,7 +214,23 @@ pub(crate) fn of_usage(usage: &Usage, script_age: Duration) -> impl Iterator<Ite
         let remedy = "look at `ACL LOG`, `maxclients` and `SLOWLOG GET` of the replica, and at the network";
         Finding::warning(Code::ReplicaFails, Subject::Backend(name.clone()), fault, remedy)
     });
-    pause.into_iter().chain(script).chain(untracked).chain(replica)
+    let password = usage.refusing_server.as_ref().map(|name| {
+        let fault = format!("{name} refuses the proxy's new password and takes a former one, so a restart would fail");
+        let remedy = "give the proxy's user the new password at the server or sentinel, or correct the password's file";
+        Finding::warning(Code::PasswordRefused, Subject::Backend(name.clone()), fault, remedy)
+    });
+    pause.into_iter().chain(script).chain(untracked).chain(replica).chain(password)
+}
+
+/// The warning about scripts that clients have lately begun to use, and that a later move would part from their keys.
+pub(crate) fn of_new_scripts(usage: &Usage, now: Duration, rules: &KeyRules) -> Option<Finding> {
+    let suspects = usage.scripts.ungrouped_since(now.saturating_sub(NOTICE_TIME), rules)?;
+    let fault = format!("{}, and a move would leave such keys behind", suspects.fault());
+    let remedy = format!(
+        "keep them together by {}; docs/guide/redis-moves.md has the steps for stored keys",
+        suspects.remedy()
+    );
+    Some(Finding::warning(Code::UndeclaredKeys, Subject::Pool, fault, remedy))
 }
 
 /// The warnings about settings and functions that not all members have.
@@ -258,9 +283,15 @@ pub(crate) fn of_modules(modules: &[(String, i64)]) -> Option<Finding> {
 }
 
 /// The findings about a server.
-pub(crate) fn of_server(pool: &str, now: Duration, keeper: &Keeper, watcher: &Watcher) -> Vec<Finding> {
+pub(crate) fn of_server(
+    settings: &Settings,
+    now: Duration,
+    keeper: &Keeper,
+    watcher: &Watcher,
+) -> Vec<Finding> {
+    let pool = &settings.pool;
     let (name, address) = (watcher.name(), watcher.endpoint.address);
-    let mut findings: Vec<Finding> = of_identity(pool, keeper, watcher).into_iter().collect();
+    let mut findings: Vec<Finding> = of_identity(settings, keeper, watcher).into_iter().collect();
     if let Ok(report) = &watcher.report {
         findings.extend(of_health(now, watcher, report));
     }
@@ -274,8 +305,8 @@ pub(crate) fn of_server(pool: &str, now: Duration, keeper: &Keeper, watcher: &Wa
         findings.push(Finding::warning(code, backend(name), fault, remedy))
     };
     if keeper.newest().is_some() && watcher.report.as_ref().is_ok_and(|report| report.health.evicts) {
-        let remedy =
-            "set its `maxmemory-policy` to `noeviction`, or declare the pool a cache by `redis.cache: true`";
+        let remedy = "set its `maxmemory-policy` to `noeviction`; or declare the pool a cache by `redis.cache: true`, whose \
+             keys cannot move when the list changes";
         warn(Code::Evicts, format!("{name} deletes any keys when its memory is full"), remedy);
     }
     if watcher.report.as_ref().is_ok_and(|report| report.is_writable_as_replica) {
@@ -331,7 +362,8 @@ pub(crate) fn describe_standing(standing: Standing<'_>) -> Option<String> {
     }
 }
 
-fn of_identity(pool: &str, keeper: &Keeper, watcher: &Watcher) -> Option<Finding> {
+fn of_identity(settings: &Settings, keeper: &Keeper, watcher: &Watcher) -> Option<Finding> {
+    let pool = &settings.pool;
     let (name, address) = (watcher.name(), watcher.endpoint.address);
     let problem = |code, fault: String, remedy: String| Finding::problem(code, backend(name), fault, remedy);
     if let Err(trouble) = &watcher.report {
@@ -358,6 +390,15 @@ fn of_identity(pool: &str, keeper: &Keeper, watcher: &Watcher) -> Option<Finding
                 Some(failure) => failure.step(false),
                 None => "see its log, and check its address; its keys get errors meanwhile".to_owned(),
             },
+        };
+        let remedy = match (settings.is_cache, settings.when_down) {
+            (false, _) => remedy,
+            (true, WhenDown::Wait) => {
+                format!("{remedy}; with `redis.when_down: miss`, reads of its keys would be misses")
+            }
+            (true, WhenDown::Miss) => {
+                format!("{remedy}; by `redis.when_down`, reads of its keys are misses, and writes fail")
+            }
         };
         let fault = format!("{name} cannot be used: {}", trouble.problem);
         return watcher

@@ -11,14 +11,18 @@
 //! | [`tracking`] | worker | which clients hear that a key has changed |
 //! | [`link`] | connection to a server | when to connect, and which commands wait, fail or are repeated |
 //! | [`durability`] | client | which servers `WAIT` asks, and whether their replies count |
+//! | [`departure`] | client | when a proxy that stops closes the client |
+//! | [`homecoming`] | hidden key | whether it is copied to its server, and deleted where it was |
 //! | [`memory`] | pool | which client is dropped at the limit |
 //!
 //! Times are durations since any fixed moment. Start reading in `supervisor/mod.rs`.
 
 mod cluster;
+pub mod departure;
 pub mod durability;
 mod facts;
 mod findings;
+pub mod homecoming;
 mod in_place;
 mod keeper;
 mod layout;
@@ -31,6 +35,7 @@ mod probe;
 pub mod record;
 pub mod replicas;
 mod routing;
+pub mod script_uses;
 pub mod scripts;
 mod settings;
 mod supervisor;
@@ -41,7 +46,7 @@ pub use facts::{Commands, Facts, MoveFacts, RecordFacts, RecordPlace, ServerFact
 pub use findings::Usage;
 pub use in_place::push_in_place;
 pub use keeper::CommitError;
-pub use login::{DEFAULT_USER, Login, Password, hello};
+pub use login::{DEFAULT_USER, Login, LoginHistory, Password, hello, is_wrong_password};
 pub use mover::{MoveOptions, Preview, scripts as mover_scripts};
 pub use placement::place;
 pub use probe::{Address, Ask, AskFailure, Channel, Endpoint, Exchange, SILENCE_PROBLEM};

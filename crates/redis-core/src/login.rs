@@ -9,6 +9,8 @@ use ringway_resp::{Version, write};
 pub const DEFAULT_USER: &str = "default";
 /// What is wrong with a replica.
 pub(crate) const REPLICA_PROBLEM: &str = "it is a replica";
+/// A server that refuses the present password is offered this many former ones.
+const FORMER_PASSWORDS_MAX: usize = 3;
 
 /// A user and its password at a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,6 +29,49 @@ impl fmt::Debug for Password {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Password(…)")
     }
+}
+
+/// The proxy's present and former logins at the servers and at the sentinels. A password may reach the proxy before it
+/// has reached all servers.
+#[derive(Debug, Default)]
+pub struct LoginHistory {
+    /// The newest login comes first.
+    servers: Vec<Login>,
+    sentinels: Vec<Login>,
+}
+
+impl LoginHistory {
+    /// Takes the present logins.
+    pub fn follow(&mut self, at_servers: Option<&Login>, at_sentinels: Option<&Login>) {
+        for (history, login) in [(&mut self.servers, at_servers), (&mut self.sentinels, at_sentinels)] {
+            history.retain(|former| login.is_some_and(|login| former.user == login.user && former != login));
+            history.truncate(FORMER_PASSWORDS_MAX);
+            if let Some(login) = login {
+                history.insert(0, login.clone());
+            }
+        }
+    }
+
+    /// The commands to try in turn after this [`hello`] has got [`is_wrong_password`].
+    #[must_use]
+    pub fn others(&self, refused: &[u8]) -> Vec<Vec<u8>> {
+        let mut others = Vec::new();
+        for history in [&self.servers, &self.sentinels] {
+            for version in [Version::Resp2, Version::Resp3] {
+                let hellos: Vec<_> = history.iter().map(|login| hello(version, Some(login))).collect();
+                if hellos.iter().any(|own| own == refused) {
+                    others.extend(hellos.into_iter().filter(|own| own != refused));
+                }
+            }
+        }
+        others
+    }
+}
+
+/// Whether a reply to `HELLO` refuses its password.
+#[must_use]
+pub fn is_wrong_password(reply: &[u8]) -> bool {
+    reply.starts_with(b"-WRONGPASS")
 }
 
 /// The command that logs in and sets the version of the protocol.
@@ -65,4 +110,30 @@ pub(crate) fn check_login(hello: Reply<'_>, is_cluster: bool) -> Result<(), Stri
         _ if error.starts_with(b"ERR unknown command") => "it is older than Redis 6".to_owned(),
         _ => format!("it replies `{}`", write::echo(error)),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn login(user: &str, password: usize) -> Login {
+        Login { user: Some(user.to_owned()), password: Password(format!("secret{password}")) }
+    }
+
+    #[test]
+    fn refused_password_is_followed_by_the_last_three_of_its_user_only() {
+        let mut history = LoginHistory::default();
+        let sentinels = login("default", 99);
+        history.follow(Some(&login("other", 7)), Some(&sentinels));
+        let hello_of = |password| hello(Version::Resp3, Some(&login("ringway", password)));
+        for password in [1, 1, 2] {
+            history.follow(Some(&login("ringway", password)), Some(&sentinels));
+        }
+        assert_eq!(history.others(&hello_of(2)), [hello_of(1)]);
+        for password in [3, 4, 3, 5] {
+            history.follow(Some(&login("ringway", password)), Some(&sentinels));
+        }
+        assert_eq!(history.others(&hello_of(5)), [3, 4, 2].map(hello_of));
+        assert!(history.others(&hello(Version::Resp2, Some(&sentinels))).is_empty());
+    }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringway_resp::request::{self, Request};
-use ringway_resp::script::Reach;
+use ringway_resp::script::{Reach, may_build_keys};
 use ringway_resp::write;
 
 /// Bytes of scripts that a pool remembers. Then it forgets all; clients send a script again after `NOSCRIPT`.
@@ -33,6 +33,8 @@ pub struct Script {
     pub(crate) load: Vec<u8>,
     /// Which data the script uses.
     pub reach: Reach,
+    /// The script may use keys that it does not declare.
+    pub may_build_keys: bool,
 }
 
 impl Scripts {
@@ -40,6 +42,12 @@ impl Scripts {
     #[must_use]
     pub fn has(&self, digest: &ScriptDigest) -> bool {
         self.known.contains_key(digest)
+    }
+
+    /// The script with this digest.
+    #[must_use]
+    pub fn get(&self, digest: &ScriptDigest) -> Option<&Arc<Script>> {
+        self.known.get(digest)
     }
 
     /// Remembers a script.
@@ -52,8 +60,13 @@ impl Scripts {
         }
         (self.bytes, self.last_serial) = (self.bytes + text.len(), self.last_serial + 1);
         let load = write::command([b"SCRIPT".as_slice(), b"LOAD", text]);
-        self.known
-            .insert(digest, Arc::new(Script { serial: self.last_serial, load, reach: Reach::of(text) }));
+        let script = Script {
+            serial: self.last_serial,
+            load,
+            reach: Reach::of(text),
+            may_build_keys: may_build_keys(text),
+        };
+        self.known.insert(digest, Arc::new(script));
     }
 
     /// Forgets all scripts, and so what the connections have loaded.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use ringway_resp::keys::KeyRules;
 use ringway_topology::{ClusterSettings, NodeId};
 
+use crate::link::WhenDown;
 use crate::login::Login;
 use crate::probe::Address;
 
@@ -21,6 +22,8 @@ pub struct Settings {
     pub login: Option<Login>,
     /// Keys may be lost, so the servers keep no record.
     pub is_cache: bool,
+    /// What becomes of the commands for a server that cannot be used.
+    pub when_down: WhenDown,
     /// The listed servers are nodes of a Redis Cluster.
     pub is_cluster: bool,
     /// Further addresses of each listed server.

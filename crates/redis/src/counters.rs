@@ -1,5 +1,6 @@
 //! Where a command is counted when it ends: once, by pool, by command and by the cause of its error.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -10,6 +11,7 @@ use ringway_dispatch::metrics::{
 use ringway_net::counters::Counter;
 use ringway_reason::Reason;
 use ringway_reason::advice::{Advice, SLOW};
+use ringway_resp::keys::together_setting;
 use ringway_resp::label::CommandLabel;
 use ringway_resp::reply::Reply;
 
@@ -137,6 +139,15 @@ impl Counters {
         self.metrics.route_error(&self.pool, CLIENT_MEMORY, StatusClass::ClientError, setting.as_bytes());
     }
 
+    /// Counts the cause of a `CROSSSLOT`. Its example names the group that has these patterns.
+    pub(crate) fn crossslot(&self, command: &str, patterns: &BTreeSet<String>) {
+        let mut example = format!("{} got CROSSSLOT", command.to_uppercase());
+        if !patterns.is_empty() {
+            example += &format!(", and needs {}", together_setting(patterns.iter().map(String::as_str)));
+        }
+        self.metrics.route_error(&self.pool, CROSSSLOT, StatusClass::ClientError, example.as_bytes());
+    }
+
     /// Finds the cause by the error's code, as clients do.
     #[cold]
     fn error(&self, label: CommandLabel, origin: Origin, reply: Reply<'_>) -> StatusClass {
@@ -159,7 +170,6 @@ impl Counters {
         let own = |cause| self.metrics.route_error(&self.pool, cause, status, &example);
         match (origin, code) {
             (Origin::Failure(reason), _) => own(reason.label()),
-            (Origin::Proxy, b"CROSSSLOT") => own(CROSSSLOT),
             (Origin::Proxy, b"READONLY") => own(READ_ONLY),
             (Origin::Proxy, b"WRONGPASS") => own(WRONG_PASSWORD),
             // Health checks send `PING` without a login, and libraries find out with `HELLO` that they need one.

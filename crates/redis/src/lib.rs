@@ -34,10 +34,11 @@ mod view;
 mod worker;
 
 pub use metrics::observe;
-pub use options::RedisOptions;
+pub use options::{PasswordSetting, RedisOptions};
 pub use ringway_reason::finding::Finding;
+pub use ringway_redis_core::link::WhenDown;
 pub use ringway_redis_core::{CommitError, Login, MoveOptions, Password};
 pub use ringway_resp::keys::{DATABASES, KeyHash, KeyRules, SLOTS};
 pub use service::Service;
-pub use supervisor::{Survey, survey};
+pub use supervisor::{StrayKeys, Survey, survey};
 pub use worker::{SharedDispatcher, WorkerParts};

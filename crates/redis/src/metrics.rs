@@ -83,6 +83,11 @@ const METRICS: &[Metric<Scrape>] = &[
         },
     ),
     Metric::counter(
+        "redis_down_misses_total",
+        "Reads that have got a miss because their server was down, with `when_down: miss`.",
+        |pools| by_pool(pools, |service| service.shared.reads.total(|it| &it.missed_while_down) as usize),
+    ),
+    Metric::counter(
         "redis_commands_total",
         "Replies sent, by pool, command and status class. Commands outside a fixed set count as `other`.",
         |pools| {

@@ -1,14 +1,17 @@
 //! The settings of a pool of Redis servers.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use ringway_backends::BackendAddress;
+use ringway_redis_core::link::WhenDown;
 use ringway_redis_core::{Address, Login, Password, Settings};
 use ringway_resp::keys::KeyRules;
 use ringway_topology::{ClusterSettings, NodeId};
-use subtle::ConstantTimeEq as _;
+use subtle::{Choice, ConstantTimeEq as _};
 
 /// The settings of a pool of Redis servers, besides those that every pool has.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,15 +27,19 @@ pub struct RedisOptions {
     /// The address that clients connect to, if a balancer or a name stands before the proxy.
     pub advertise: Option<BackendAddress>,
     /// The passwords of clients, by user. Empty: clients need no password.
-    pub users: BTreeMap<String, Password>,
+    pub users: BTreeMap<String, Vec<Password>>,
     /// How the proxy logs in at the servers.
     pub login: Option<Login>,
+    /// The files from which passwords have come.
+    pub password_files: BTreeMap<PasswordSetting, PathBuf>,
     /// How keys get their partitions.
     pub keys: KeyRules,
     /// Whether a transaction with keys in several partitions is refused. Otherwise each server's part is a transaction.
     pub has_strict_transactions: bool,
     /// Whether keys may be lost. Then a change of the list needs no commit, and servers keep no record.
     pub is_cache: bool,
+    /// What becomes of the commands for a server that cannot be used.
+    pub when_down: WhenDown,
     /// Whether the listed servers are nodes of a Redis Cluster, which names its primaries and places the keys itself.
     pub is_cluster: bool,
     /// Further addresses of a listed server. The one that is the primary gets the commands.
@@ -51,6 +58,27 @@ pub struct RedisOptions {
     pub drain_time: Duration,
 }
 
+/// The place of one password among the settings.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PasswordSetting {
+    /// A user of clients, and the position among its passwords.
+    User(String, usize),
+    /// The proxy's password at the servers.
+    Servers,
+    /// The proxy's password at the sentinels.
+    Sentinels,
+}
+
+impl fmt::Display for PasswordSetting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::User(name, _) => write!(f, "users.{name}"),
+            Self::Servers => f.write_str("password"),
+            Self::Sentinels => f.write_str("sentinel_password"),
+        }
+    }
+}
+
 impl Default for RedisOptions {
     fn default() -> Self {
         Self {
@@ -61,9 +89,11 @@ impl Default for RedisOptions {
             advertise: None,
             users: BTreeMap::new(),
             login: None,
+            password_files: BTreeMap::new(),
             keys: KeyRules::default(),
             has_strict_transactions: false,
             is_cache: false,
+            when_down: WhenDown::Wait,
             is_cluster: false,
             replicas: BTreeMap::new(),
             sentinels: Vec::new(),
@@ -102,6 +132,7 @@ impl RedisOptions {
             keys: self.keys.clone(),
             login: self.login.clone(),
             is_cache: self.is_cache,
+            when_down: self.when_down,
             is_cluster: self.is_cluster,
             replicas: replicas.collect(),
             sentinels: self.sentinels.iter().map(address).collect(),
@@ -113,6 +144,25 @@ impl RedisOptions {
 
     /// Checks a client's login in a time that does not tell how much of the password is right.
     pub(crate) fn has_user(&self, user: &str, password: &[u8]) -> bool {
-        self.users.get(user).is_some_and(|known| known.0.as_bytes().ct_eq(password).into())
+        let passwords = self.users.get(user).into_iter().flatten();
+        passwords.fold(Choice::from(0), |fits, known| fits | known.0.as_bytes().ct_eq(password)).into()
+    }
+
+    /// The password that a setting has.
+    #[must_use]
+    pub fn password(&self, setting: &PasswordSetting) -> Option<&Password> {
+        match setting {
+            PasswordSetting::User(name, position) => self.users.get(name)?.get(*position),
+            PasswordSetting::Servers => Some(&self.login.as_ref()?.password),
+            PasswordSetting::Sentinels => Some(&self.sentinel_login.as_ref()?.password),
+        }
+    }
+
+    pub(crate) fn password_mut(&mut self, setting: &PasswordSetting) -> Option<&mut Password> {
+        match setting {
+            PasswordSetting::User(name, position) => self.users.get_mut(name)?.get_mut(*position),
+            PasswordSetting::Servers => Some(&mut self.login.as_mut()?.password),
+            PasswordSetting::Sentinels => Some(&mut self.sentinel_login.as_mut()?.password),
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ringway_dispatch::protocol::Commit;
+use ringway_dispatch::protocol::{Commit, MoveFlags};
 use ringway_dispatch::{CommitFailure, KeyLocation, PoolProtocol, PoolTraits};
 use ringway_reason::advice::Advice;
 use ringway_reason::finding::Finding;
@@ -62,7 +62,14 @@ impl PoolProtocol for Service {
         hold_max: Option<Duration>,
         allows_eviction: bool,
     ) -> Option<Commit<'c>> {
-        Some(order(self.commit_and_move_with(digest, MoveOptions { hold_max, allows_eviction })))
+        let options = MoveOptions { hold_max, allows_eviction, ..MoveOptions::default() };
+        Some(order(self.commit_and_move_with(digest, options)))
+    }
+
+    fn commit_and_move_by<'c>(&'c self, digest: &'c str, flags: MoveFlags) -> Option<Commit<'c>> {
+        let MoveFlags { hold_max, allows_eviction, deletes_hidden_keys, allows_scripts, .. } = flags;
+        let options = MoveOptions { hold_max, allows_eviction, deletes_hidden_keys, allows_scripts };
+        Some(order(self.commit_and_move_with(digest, options)))
     }
 
     fn pause_move(&self, is_paused: bool) -> Option<Commit<'_>> {

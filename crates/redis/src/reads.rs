@@ -21,6 +21,7 @@ pub(crate) struct ReadCounters {
     pub(crate) from_primaries: Counter,
     pub(crate) keys_invalidated: Counter,
     pub(crate) caches_emptied: Counter,
+    pub(crate) missed_while_down: Counter,
 }
 
 /// The counters of all workers.

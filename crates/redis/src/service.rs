@@ -1,9 +1,10 @@
 //! A pool of Redis servers, as all threads of the process share it.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
@@ -12,8 +13,9 @@ use ringway_net::edge::{Listener, ListenerOptions};
 use ringway_reason::finding::Finding;
 use ringway_redis_core::link::AbandonedConnections;
 use ringway_redis_core::replicas::Replicas;
+use ringway_redis_core::script_uses::{ScriptCall, ScriptUses};
 use ringway_redis_core::scripts::{ScriptDigest, Scripts};
-use ringway_redis_core::{CommitError, Facts, MoveFacts, MoveOptions, Usage};
+use ringway_redis_core::{CommitError, Facts, LoginHistory, MoveFacts, MoveOptions, Password, Usage};
 use ringway_resp::keys::KeyRules;
 use ringway_topology::{ClusterSettings, NodeId};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -22,7 +24,7 @@ use tracing::Instrument as _;
 
 use crate::client::registry::Clients;
 use crate::counters::PoolCommands;
-use crate::options::RedisOptions;
+use crate::options::{PasswordSetting, RedisOptions};
 use crate::reads::PoolReads;
 use crate::supervisor::{Driver, Operation, Order};
 use crate::worker::{Worker, WorkerParts};
@@ -66,6 +68,10 @@ pub(crate) struct Shared {
     pub(crate) commands: PoolCommands,
     pub(crate) abandoned: AbandonedConnections,
     scripts: RwLock<Scripts>,
+    script_uses: RwLock<Arc<ScriptUses>>,
+    logins: Mutex<LoginHistory>,
+    /// A server or a sentinel has refused the newest password, and has taken a former one.
+    pub(crate) refusing_server: Sighting,
     /// The number of commands that a second server would break, and the name of the first.
     single_server_commands: (AtomicU64, OnceLock<String>),
     /// The digest of the first script that uses data without naming a key.
@@ -76,6 +82,8 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn new(pool: &str, options: RedisOptions) -> Self {
+        let mut logins = LoginHistory::default();
+        logins.follow(options.login.as_ref(), options.sentinel_login.as_ref());
         Self {
             pool: pool.to_owned(),
             options: watch::Sender::new(Arc::new(options)),
@@ -93,6 +101,9 @@ impl Shared {
             commands: PoolCommands::default(),
             abandoned: AbandonedConnections::default(),
             scripts: RwLock::default(),
+            script_uses: RwLock::default(),
+            logins: Mutex::new(logins),
+            refusing_server: watch::Sender::default(),
             single_server_commands: Default::default(),
             keyless_script: OnceLock::new(),
             addresses: OnceLock::new(),
@@ -113,11 +124,50 @@ impl Shared {
         self.scripts.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn remember_script(&self, text: &[u8]) {
+    pub(crate) fn remember_script(&self, text: &[u8]) -> ScriptDigest {
         let digest = script_digest(text);
-        if !self.scripts().has(&digest) {
-            self.scripts.write().unwrap_or_else(PoisonError::into_inner).add(digest, text);
+        if self.scripts().has(&digest) {
+            return digest;
         }
+        self.scripts.write().unwrap_or_else(PoisonError::into_inner).add(digest, text);
+        let name = hex_digest(&digest);
+        let is_cleared = self.scripts().get(&digest).is_some_and(|script| !script.may_build_keys);
+        if is_cleared && self.script_uses().has(&name) {
+            self.change_script_uses(|uses| uses.remove(&name));
+        }
+        digest
+    }
+
+    /// Notes the call of a script that may build keys.
+    pub(crate) fn note_script_call(&self, call: ScriptCall<'_>) {
+        let is_new = self.script_uses().is_new(call);
+        if is_new {
+            self.change_script_uses(|uses| uses.add(self.now(), call));
+        }
+    }
+
+    fn script_uses(&self) -> RwLockReadGuard<'_, Arc<ScriptUses>> {
+        self.script_uses.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn change_script_uses(&self, change: impl FnOnce(&mut ScriptUses)) {
+        change(Arc::make_mut(&mut self.script_uses.write().unwrap_or_else(PoisonError::into_inner)));
+    }
+
+    /// The logins to try after a server has refused this `HELLO`.
+    pub(crate) fn other_logins(&self, refused: &[u8]) -> Vec<Vec<u8>> {
+        self.logins.lock().unwrap_or_else(PoisonError::into_inner).others(refused)
+    }
+
+    /// Replaces the options by what `change` makes of them, unless that is `None`.
+    fn change_options(&self, change: impl FnOnce(&RedisOptions) -> Option<RedisOptions>) {
+        self.options.send_if_modified(|options| {
+            let Some(new) = change(options) else { return false };
+            let mut logins = self.logins.lock().unwrap_or_else(PoisonError::into_inner);
+            logins.follow(new.login.as_ref(), new.sentinel_login.as_ref());
+            *options = Arc::new(new);
+            true
+        });
     }
 
     pub(crate) fn forget_scripts(&self) {
@@ -143,12 +193,19 @@ impl Shared {
             pause: self.clients.current_pause().map(|pause| pause.has_reads),
             single_server_commands: first.get().map(|name| (count.load(Ordering::Relaxed), name.clone())),
             keyless_script: self.keyless_script.get().cloned(),
+            scripts: Arc::clone(&self.script_uses()),
+            refusing_server: recent(&self.refusing_server).map(|(name, _)| name),
         }
     }
 }
 
 pub(crate) fn script_digest(text: &[u8]) -> ScriptDigest {
     digest(&SHA1_FOR_LEGACY_USE_ONLY, text).as_ref().try_into().unwrap_or_default()
+}
+
+pub(crate) fn hex_digest(digest: &ScriptDigest) -> String {
+    let digits = digest.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
 }
 
 impl Service {
@@ -202,7 +259,17 @@ impl Service {
 
     /// Applies new options. The addresses and whether the pool is a cache or a Redis Cluster must stay.
     pub fn configure(&self, options: RedisOptions) {
-        self.shared.options.send_replace(Arc::new(options));
+        self.shared.change_options(|_| Some(options));
+    }
+
+    /// Applies the password that a file has now, unless the setting has got another file meanwhile.
+    pub fn set_password(&self, setting: &PasswordSetting, file: &Path, password: Password) {
+        self.shared.change_options(|options| {
+            options.password_files.get(setting).filter(|own| *own == file)?;
+            let mut options = options.clone();
+            *options.password_mut(setting)? = password;
+            Some(options)
+        });
     }
 
     /// The options in force.

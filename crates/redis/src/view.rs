@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use crate::counters::Failure;
 use crate::options::RedisOptions;
 use crate::server::Server;
-use crate::server::link::{Dialect, Purpose, Sending, Ticket};
+use crate::server::link::{Dialect, Purpose, Sending, Ticket, WatchStep};
 use crate::server::long_replies::LongReplies;
 use crate::service::Shared;
 use crate::session::{Redirected, replan};
@@ -154,6 +154,7 @@ impl View {
             is_any_server_usable: self.is_any_server_usable,
             is_cluster: self.options.is_cluster,
             hold_time: self.options.hold_time,
+            when_down: self.options.when_down,
             reply_time_max: self.pool().limits.attempt,
         }
     }
@@ -235,14 +236,15 @@ impl View {
         };
         let facts = [self, previous].map(|view| view.facts.as_deref().ok());
         let are_keys_visible = keeps_keys_visible(facts);
-        let links = self
-            .servers
-            .iter()
-            .chain(&self.removed)
-            .filter(|server| !has_same_keys(server))
-            .flat_map(|server| {
-                server.routed_links().into_iter().map(move |link| (server, link.take_for_routing(self), link))
-            });
+        let links =
+            self.servers.iter().chain(&self.removed).filter(|server| !has_same_keys(server)).flat_map(
+                |server| {
+                    server
+                        .routed_links()
+                        .into_iter()
+                        .map(move |link| (server, link.take_for_routing(self, server), link))
+                },
+            );
         for (former, commands, link) in links.collect::<Vec<_>>() {
             for (ticket, sending, command) in commands {
                 let (keys, partition) = (self.keyspace(link.dialect.database).ok(), Cell::new(0));
@@ -254,11 +256,15 @@ impl View {
                         keys.server(key)
                     })
                 });
+                let is_watch = sending.watch == WatchStep::Begins;
                 match server.map(|server| &self.servers[server]) {
+                    Some(server) if Rc::ptr_eq(server, former) && is_watch => {
+                        link.send_watch(self, &command, ticket)
+                    }
                     Some(server) if Rc::ptr_eq(server, former) => {
                         link.send_any(self, &command, sending, ticket)
                     }
-                    Some(server) if !sending.is_blocking => {
+                    Some(server) if !sending.is_blocking && !is_watch => {
                         server.shared_link(worker, link.dialect).send_any(self, &command, sending, ticket);
                     }
                     // Only the client's session can borrow a link at the other server.

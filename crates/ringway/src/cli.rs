@@ -499,10 +499,12 @@ pub(crate) struct CheckArgs {
     /// The YAML files.
     #[arg(value_name = "FILE", required = true)]
     pub files: Vec<PathBuf>,
-    /// Also ask the servers of each Redis pool which keys they hold, and whether the file's settings find them. Changes
-    /// nothing.
+    /// Also scan the keys of each Redis pool's servers, and say whether the file's settings find them.
     #[arg(long)]
     pub servers: bool,
+    /// With --servers: move the few keys that are on a wrong server to their places. No stored value is replaced.
+    #[arg(long = "move", requires = "servers")]
+    pub moves_keys: bool,
     /// Print JSON.
     #[arg(long)]
     pub json: bool,
@@ -700,6 +702,13 @@ pub(crate) struct CommitArgs {
     /// With --move: the servers are caches. Keys that they evict or lose meanwhile are missing afterwards.
     #[arg(long, requires = "moves_keys")]
     pub allow_eviction: bool,
+    /// With --move: begin although scripts in use may build keys that they do not declare. The move leaves such keys
+    /// behind.
+    #[arg(long, requires = "moves_keys")]
+    pub allow_scripts: bool,
+    /// With --move: the targets may delete hidden keys, which no client finds and which the move would make visible.
+    #[arg(long, requires = "moves_keys")]
+    pub delete_hidden: bool,
     /// Wait until everything has moved, and show the progress.
     #[arg(long)]
     pub wait: bool,

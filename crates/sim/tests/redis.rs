@@ -29,6 +29,7 @@ fn redis_schedules_keep_every_invariant_and_cause_every_kind_of_result() {
         "command unknown",
         "wait confirmed",
         "wait refused",
+        "read missed",
     ];
     let faults = ["write of the old proxy", "hands over", "is deposed while it runs"];
     assert_all_hold(("redis", run), SEEDS, &[&results[..], &faults].concat());
@@ -46,6 +47,7 @@ fn redis_moves_keep_every_invariant_and_meet_every_kind_of_event() {
         "move turned",
         "rules changed",
         "hidden keys deleted",
+        "hidden keys given up",
         "switch reverted",
         "proxy crashed",
         "is deposed while it runs",
@@ -76,7 +78,7 @@ fn rare_redis_moves_keep_every_invariant() {
 /// About one schedule in a hundred has this fault.
 #[test]
 fn target_that_loses_its_copies_in_the_clean_up_breaks_no_invariant() {
-    for seed in [230, 243, 302, 380, 455] {
+    for seed in [25, 74, 299, 531, 896] {
         let Outcome { counts, violation, .. } = run_with_moves(seed, Trace::Off);
         assert!(counts.contains_key("loses its copies in the clean-up"), "seed {seed}");
         assert_eq!(violation, None, "seed {seed}");

@@ -37,6 +37,7 @@ mod upstream_tls;
 
 pub use admin::parse_admin_tokens;
 pub use group::listen_ip;
+pub use redis::read_password_file;
 use ringway_proxy::ProxyOptions;
 pub use secrets::decode_secret;
 pub(crate) use sources::check_server_list;

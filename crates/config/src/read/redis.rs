@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ringway_backends::{BackendAddress, BackendSettings, Probe, Source};
 use ringway_proxy::edge::ADDRESSES_MAX;
-use ringway_redis::{DATABASES, KeyHash, Login, Password, RedisOptions, SLOTS};
+use ringway_redis::{DATABASES, KeyHash, Login, Password, PasswordSetting, RedisOptions, SLOTS, WhenDown};
 use ringway_topology::{ClusterSettings, NodeId};
 
 use super::{backends, cluster, kubernetes, network};
@@ -15,9 +16,11 @@ use crate::section::{Field, Section};
 
 /// Largest number of users, of groups in `together`, of patterns in a group, and of sentinels or replicas.
 const ITEMS_MAX: usize = 256;
+/// Largest number of passwords of one user.
+const PASSWORDS_MAX: usize = 8;
 const MIB: u64 = 1 << 20;
 
-const KEYS: [&str; 19] = [
+const KEYS: [&str; 20] = [
     "listen",
     "read_listen",
     "cluster_listen",
@@ -31,6 +34,7 @@ const KEYS: [&str; 19] = [
     "databases",
     "transactions",
     "cache",
+    "when_down",
     "cluster",
     "replicas",
     "sentinels",
@@ -58,6 +62,7 @@ pub(super) fn read(pool: &Section<'_>, settings: Option<&ClusterSettings>) -> Op
     options.has_strict_transactions = is_strict.unwrap_or_default();
     let because = "a cache follows a changed list, and the keys that change their server are not found";
     section.flag("cache", &mut options.is_cache, because);
+    when_down(&section, &mut options);
     let because = "the listed servers are then nodes of a Redis Cluster, which places the keys itself";
     section.flag("cluster", &mut options.is_cluster, because);
     if options.is_cluster {
@@ -72,6 +77,19 @@ pub(super) fn read(pool: &Section<'_>, settings: Option<&ClusterSettings>) -> Op
     let because = "if all clients together need more memory, the one with the most is closed";
     section.size("clients_memory_max", &mut options.clients_bytes_max, MIB..=MIB << 20, because);
     Some(options)
+}
+
+fn when_down(section: &Section<'_>, options: &mut RedisOptions) {
+    let because = "`wait` holds the commands for a server that is down; `miss` replies to reads as if its keys were missing";
+    let choices = [("wait", WhenDown::Wait), ("miss", WhenDown::Miss)];
+    options.when_down = section.choice("when_down", &choices, because).unwrap_or_default();
+    if options.when_down == WhenDown::Miss && !options.is_cache {
+        section
+            .refuse("when_down", "`miss` needs `cache: true`")
+            .accepted("`when_down: miss` beside `cache: true`")
+            .because("an application would take stored data for deleted")
+            .remedy("take the line out; or add `cache: true`, if the pool's keys may be lost");
+    }
 }
 
 fn refuse_beside_cluster(section: &Section<'_>, keys: &[&str]) {
@@ -151,7 +169,7 @@ fn logins(section: &Section<'_>, options: &mut RedisOptions) {
                 .remedy("add the password, or the space");
             continue;
         }
-        let (Some(name), Some(password)) = (entry.name.text(), password(&entry.value)) else { continue };
+        let Some(name) = entry.name.text() else { continue };
         if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_graphic()) {
             entry
                 .name
@@ -160,9 +178,22 @@ fn logins(section: &Section<'_>, options: &mut RedisOptions) {
                 .because("`CLIENT LIST` shows the name between spaces")
                 .remedy("write another name; clients that send only a password are the user `default`");
         }
-        options.users.insert(name.to_owned(), password);
+        let mut read = |(position, field): (usize, &Field<'_>)| {
+            password(field, PasswordSetting::User(name.to_owned(), position), &mut options.password_files)
+        };
+        let passwords = match entry.value.is_list() {
+            true => {
+                let fields = entry.value.non_empty_items(PASSWORDS_MAX, "a client logs in with any of them");
+                fields.iter().enumerate().filter_map(read).collect()
+            }
+            false => Vec::from_iter(read((0, &entry.value))),
+        };
+        options.users.insert(name.to_owned(), passwords);
     }
-    let login = |key: &str, user| Some(Login { user, password: password(&section.field(key)?)? });
+    let mut login = |key: &str, user, setting| {
+        let password = password(&section.field(key)?, setting, &mut options.password_files)?;
+        Some(Login { user, password })
+    };
     let user = section.text("user").map(|(user, _)| user.to_owned());
     if user.is_some() && !section.has("", "password") {
         section
@@ -171,7 +202,8 @@ fn logins(section: &Section<'_>, options: &mut RedisOptions) {
             .because("the proxy logs in at the servers with both")
             .remedy("add the password; the users of clients go into `users`");
     }
-    (options.login, options.sentinel_login) = (login("password", user), login("sentinel_password", None));
+    options.login = login("password", user, PasswordSetting::Servers);
+    options.sentinel_login = login("sentinel_password", None, PasswordSetting::Sentinels);
     let exposed = options.addresses().into_iter().find(|address| !address.ip().is_loopback());
     if let Some(address) = exposed.filter(|_| users.is_none_or(|users| users.is_empty())) {
         section
@@ -182,23 +214,42 @@ fn logins(section: &Section<'_>, options: &mut RedisOptions) {
     }
 }
 
-/// Reads a password, or `{ file: PATH }`.
-fn password(field: &Field<'_>) -> Option<Password> {
+/// Reads a password's file again, by the rules for the configuration file.
+///
+/// # Errors
+/// The file cannot be read, or has no single password. The text is a sentence about the file.
+pub fn read_password_file(path: &Path) -> Result<Password, String> {
+    let text = super::secrets::read_secret(path)?;
+    let line = text.trim_end_matches(['\r', '\n']);
+    match is_one_line(line) {
+        true => Ok(Password(line.to_owned())),
+        false => Err("it is empty, or has several lines".to_owned()),
+    }
+}
+
+fn is_one_line(text: &str) -> bool {
+    !text.is_empty() && !text.contains(['\r', '\n'])
+}
+
+/// Reads a password, or `{ file: PATH }`. Notes such a file in `files`.
+fn password(
+    field: &Field<'_>,
+    setting: PasswordSetting,
+    files: &mut BTreeMap<PasswordSetting, PathBuf>,
+) -> Option<Password> {
     let accepted = "a file with the password in one line";
     let text = match field.is_mapping() {
         false => field.text()?.to_owned(),
         true => {
             let file = field.section(&["file"])?.required("file", accepted, "it holds the password")?;
-            let text = super::secrets::secret_file(
-                &file,
-                file.path()?,
-                accepted,
-                "any user that can read it can log in",
-            )?;
+            let path = file.path()?;
+            let text =
+                super::secrets::secret_file(&file, path, accepted, "any user that can read it can log in")?;
+            files.insert(setting, path.to_owned());
             text.trim_end_matches(['\r', '\n']).to_owned()
         }
     };
-    if text.is_empty() || text.contains(['\r', '\n']) {
+    if !is_one_line(&text) {
         field
             .refuse("the password is empty, or has several lines")
             .accepted("one line of text, or `{ file: PATH }`")

@@ -1,6 +1,7 @@
 //! Reads and checks the files that settings name: keyrings, tokens, certificates and private keys.
 
 use std::fs;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use ringway_proxy::edge::{CertificateFiles, TlsOptions};
@@ -24,6 +25,22 @@ pub(super) fn secret_file(field: &Field<'_>, path: &Path, accepted: &str, becaus
             .remedy("convert it: iconv -f UTF-16 -t UTF-8");
     };
     decode_secret(&bytes).map_err(refuse).ok()
+}
+
+/// Like [`secret_file`], outside of a configuration file. The error is a sentence about the file.
+pub(super) fn read_secret(path: &Path) -> Result<String, String> {
+    let bytes = read_start(path).map_err(|error| format!("it cannot be read: {}", error.kind()))?;
+    if bytes.len() as u64 > SECRET_FILE_BYTES_MAX {
+        return Err(format!("it is larger than {SECRET_FILE_BYTES_MAX} bytes"));
+    }
+    decode_secret(&bytes).map_err(str::to_owned)
+}
+
+/// Reads one byte more than allowed, to detect that the file is too large.
+fn read_start(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    fs::File::open(path)?.take(SECRET_FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 /// The text of a file with secrets, without a byte order mark. Invalid UTF-8 is replaced, so comments may have any
@@ -67,14 +84,8 @@ fn is_readable_by_others(mode: u32, owner: u32, group: u32) -> bool {
 
 /// Reads a file of at most [`SECRET_FILE_BYTES_MAX`] bytes. Reports an error if the file cannot be read.
 fn read_limited(field: &Field<'_>, path: &Path, accepted: &str) -> Option<Vec<u8>> {
-    use std::io::Read;
-
-    let mut bytes = Vec::new();
-    // Read one byte more than allowed, to detect that the file is too large.
-    let result =
-        fs::File::open(path).and_then(|file| file.take(SECRET_FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    match result {
-        Ok(_) if bytes.len() as u64 > SECRET_FILE_BYTES_MAX => {
+    match read_start(path) {
+        Ok(bytes) if bytes.len() as u64 > SECRET_FILE_BYTES_MAX => {
             field
                 .refuse(format!(
                     "`{}` is larger than {SECRET_FILE_BYTES_MAX} bytes",
@@ -85,7 +96,7 @@ fn read_limited(field: &Field<'_>, path: &Path, accepted: &str) -> Option<Vec<u8
                 .remedy("name the right file");
             None
         }
-        Ok(_) => Some(bytes),
+        Ok(bytes) => Some(bytes),
         Err(error) => {
             // Show only the kind of the error, because the full message has an error number that differs between
             // systems.

@@ -48,6 +48,8 @@ pub struct Greeting {
     /// Send them in one write.
     pub commands: Vec<Vec<u8>>,
     pub(super) server: ServerFacts,
+    id: NodeId,
+    database: u8,
     /// The read whose questions end the commands. Empty if there is none.
     pub(super) read: Vec<u8>,
     stamp: Option<Stamp>,
@@ -66,6 +68,8 @@ pub struct Greeted {
     pub id: Option<i64>,
     /// Whether it gets invalidations.
     pub tracking: Tracking,
+    pub(super) server: NodeId,
+    pub(super) database: u8,
     pub(super) process: Process,
     pub(super) term: u64,
     pub(super) stamp: Option<Stamp>,
@@ -85,6 +89,12 @@ pub(crate) fn is_named_before(line: &str, stamp: Stamp) -> bool {
     name == "ringway" || name.strip_prefix("ringway:").is_some_and(is_earlier)
 }
 
+/// The command that names a connection after the edition that routes it. No fence kills a connection without one.
+pub(super) fn naming(stamp: Option<Stamp>) -> Vec<u8> {
+    let name = stamp.map_or_else(|| UNROUTED_NAME.to_owned(), |stamp| format!("ringway:{stamp}"));
+    write::command(["CLIENT", "SETNAME", &name])
+}
+
 impl Greeting {
     /// The greeting for a server that [may be connected to](super::Link::may_connect).
     #[must_use]
@@ -99,6 +109,8 @@ impl Greeting {
         let mut greeting = Self {
             commands: vec![hello(dialect.version, login)],
             server: server.clone(),
+            id: id.clone(),
+            database: dialect.database,
             read: Vec::new(),
             stamp,
             is_cluster: conditions.is_cluster,
@@ -115,8 +127,7 @@ impl Greeting {
             (abandoned.kills(&Process::of(server), 0), &mut greeting.commands);
         commands.push(write::command(["CLIENT", "INFO"]));
         // The name comes before the record. So a commit that has written its hold finds every connection that has not seen it.
-        let name = stamp.map_or_else(|| UNROUTED_NAME.to_owned(), |stamp| format!("ringway:{stamp}"));
-        commands.push(write::command(["CLIENT", "SETNAME", &name]));
+        commands.push(naming(stamp));
         commands.extend(kills.into_iter().map(|kill| kill.0));
         greeting.record = RecordCheck::new(id, server, stamp);
         commands.extend_from_slice(&greeting.record.commands);
@@ -169,6 +180,8 @@ impl Greeting {
         Ok(Greeted {
             tracking: if is_refused { Tracking::Missing } else { self.tracking },
             id: reply(0)?.field("id").and_then(Reply::integer),
+            server: self.id,
+            database: self.database,
             process: Process::of(&self.server),
             term: self.server.term,
             stamp: self.stamp,
@@ -199,6 +212,29 @@ impl RecordCheck {
             check.commands.push(record::read_key());
         }
         check
+    }
+
+    /// The commands that name an open connection, and read the record. As in a greeting, the name comes first.
+    pub(super) fn commands_on_open_connection(&self, name: Option<Stamp>, database: u8) -> Vec<Vec<u8>> {
+        let mut commands = vec![naming(name)];
+        if database != 0 {
+            commands.push(write::command(["SELECT", "0"]));
+        }
+        commands.extend_from_slice(&self.commands);
+        if database != 0 {
+            commands.push(write::command(["SELECT", &database.to_string()]));
+        }
+        commands
+    }
+
+    /// Whether the replies to these commands show the record, on a connection that has its name and its database.
+    pub(super) fn check_on_open_connection(&self, replies: &[Vec<u8>]) -> bool {
+        let record = match replies {
+            [_name, record @ ..] if record.len() == self.commands.len() => record,
+            [_name, _, record @ .., select] if !Reply(select).is_error() => record,
+            _ => return false,
+        };
+        !replies.iter().any(|reply| Reply(reply).is_server_error()) && self.check(record).is_ok()
     }
 
     /// The key is the last of the replies, and prevails.

@@ -3,16 +3,19 @@
 //!
 //! # Invariants
 //!
-//! - A connection is opened only while the verdict is *usable*, and ends with its term, its edition and that verdict.
+//! - A connection is opened only while the verdict is *usable*, and ends with its term and that verdict.
+//! - A connection carries commands only under the edition that it has checked. It ends with that edition, unless it
+//!   watches keys.
 //! - Commands leave in their order. A command is sent again only if it has certainly changed nothing.
 //! - A connection that is given up with writes under way is reset, and killed ahead of the next command.
-//! - Nothing outlives its connection: scripts are loaded again, and a link with watches or subscriptions ends.
+//! - Nothing outlives its connection: scripts are loaded again, watches are lost, and a link with subscriptions ends.
 
 mod abandoned;
 mod greeting;
 mod queue;
 mod reads;
 mod stream_ends;
+mod watch;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -21,8 +24,9 @@ use bytes::Bytes;
 use ringway_reason::Reason;
 use ringway_resp::action::{Action, ServerCommand};
 use ringway_resp::command::{CommandTable, Effect};
+use ringway_resp::miss::Miss;
 use ringway_resp::reply::Reply;
-use ringway_resp::{Version, request, write};
+use ringway_resp::{request, write};
 
 pub use self::abandoned::{AbandonedConnections, KillCommand, Process};
 pub use self::greeting::{Dialect, Greeted, Greeting, Tracking};
@@ -30,6 +34,8 @@ pub(crate) use self::greeting::{RecordCheck, is_named_before};
 use self::queue::CommandQueue;
 pub use self::queue::{Recipient, Sending, UnexpectedReply, Waiter};
 pub use self::stream_ends::with_stream_ends;
+use self::watch::{Parking, Watch};
+pub use self::watch::{TRANSACTION_TIME_MAX, WatchLoss, WatchStep};
 use crate::facts::{Facts, ServerFacts, Verdict};
 use crate::record::{self, Stamp};
 use crate::scripts::{SCRIPTS_MAX, Scripts};
@@ -39,6 +45,19 @@ const FINISH_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Pause between two orders to end a blocking command.
 const UNBLOCK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// With [`WhenDown::Miss`], commands wait only this long. A new server is inspected meanwhile, and so is a new primary.
+pub const HOLD_TIME_BEFORE_MISS: Duration = Duration::from_millis(100);
+
+/// What becomes of the commands for a server that cannot be used.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum WhenDown {
+    /// They wait for `hold.time`, and then fail.
+    #[default]
+    Wait,
+    /// Reads get the reply for missing keys, and other commands fail.
+    Miss,
+}
 
 /// What a link is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,6 +94,8 @@ pub struct Conditions<'a> {
     pub is_cluster: bool,
     /// How long commands wait for a server that cannot be used.
     pub hold_time: Duration,
+    /// Whether they wait at all.
+    pub when_down: WhenDown,
     /// How long a server may be silent while it owes a reply.
     pub reply_time_max: Duration,
 }
@@ -103,9 +124,11 @@ pub enum Output<R> {
     Suspect(Bytes),
     /// Send `CLIENT UNBLOCK` with this id and `ERROR` to the server, on a link for [`Purpose::Rescue`].
     Unblock(i64),
-    /// A `WATCH` or its transaction was not executed, and no server watches the keys. Deliver [`unwatched_reply`].
-    Unwatched(R, Sending),
-    /// The server does not have the client's watches or subscriptions. The link is closed.
+    /// A transaction was not executed, because a watched key has moved. Deliver nil.
+    Nil(R),
+    /// The server of a cache is down. Deliver the reply that it would give if it had no keys.
+    Miss(R, Miss),
+    /// The server does not have the client's subscriptions. The link is closed.
     LoseState,
     /// The subscriber does without this server for now. The link is closed.
     Skip,
@@ -122,13 +145,17 @@ pub enum Failure {
     NotSent(Reason, String),
     /// The connection has ended for this reason, and the command may have been done.
     Unknown(Reason),
+    /// The transaction was not sent, because the connection that watched its keys has ended for this reason.
+    Unwatched(Reason),
 }
 
-/// The commands for one connection to a server. The connection is opened again after it has ended, unless it had state.
+/// The commands for one connection to a server. The connection is opened again after it has ended, unless it had
+/// subscriptions.
 pub struct Link<R> {
     purpose: Purpose,
-    /// The server keeps something for this connection: watched keys or subscriptions. The link ends with the connection.
-    pub has_state: bool,
+    watch: Option<Watch>,
+    /// That of the last [`Conditions`].
+    when_down: WhenDown,
     queue: CommandQueue<R>,
     connection: Option<Connection>,
     /// The server has taken or sent bytes of the first command since the last call of [`Self::follow`].
@@ -153,6 +180,9 @@ struct Connection {
     pinged_at: Duration,
     /// The connection ends when its server has answered.
     is_finishing: bool,
+    /// The server is held, and waits for the open transaction.
+    outlasts_hold: bool,
+    parking: Option<Parking>,
     /// When the server may next be told to end a blocking command.
     unblock_at: Duration,
     /// The serials of the scripts that it has loaded.
@@ -165,7 +195,8 @@ impl<R: Recipient> Link<R> {
     pub fn new(purpose: Purpose) -> Self {
         Self {
             purpose,
-            has_state: purpose == Purpose::Messages,
+            watch: None,
+            when_down: WhenDown::Wait,
             queue: CommandQueue::default(),
             connection: None,
             has_progressed: false,
@@ -238,7 +269,7 @@ impl<R: Recipient> Link<R> {
     #[inline]
     #[must_use]
     pub fn needs_attention(&self) -> bool {
-        self.queue.is_closing()
+        self.queue.is_closing() || self.connection.as_ref().is_some_and(|it| it.outlasts_hold)
     }
 
     /// The next output. Take all after each call that may end the connection or fail commands.
@@ -260,7 +291,7 @@ impl<R: Recipient> Link<R> {
     /// Call this before writing: it puts the kills of the server's abandoned connections ahead of the next command.
     #[inline]
     pub fn kill_abandoned(&mut self, abandoned: &AbandonedConnections) {
-        let Some(Connection { greeted, .. }) = &mut self.connection else { return };
+        let Some(Connection { greeted, parking: None, .. }) = &mut self.connection else { return };
         if abandoned.last_number() != greeted.killed_through
             && self.purpose == Purpose::Commands
             && self.queue.has_unsent_command()
@@ -295,7 +326,7 @@ impl<R: Recipient> Link<R> {
     /// No command awaits a reply. End the connection.
     #[inline(always)]
     pub fn answer(&mut self, reply: Reply<'_>) -> Result<Option<R>, UnexpectedReply> {
-        self.queue.answer(reply, !self.has_state)
+        self.queue.answer(reply, self.purpose != Purpose::Messages)
     }
 
     /// [`Self::answer`] for replies in a row that are no errors. `deliver_success` gives the next one to a recipient, or
@@ -329,6 +360,7 @@ impl<R: Recipient> Link<R> {
             // A write of a client that has given up must not take effect seconds later.
             self.fail_unsent(Reason::NoLiveOwner, "it was not usable in time", R::has_left);
         }
+        self.restart_watch(conditions.now);
         let may_name_script =
             |waiter: &Waiter<R>| matches!(waiter.sending.effect, Effect::Script | Effect::Publish);
         let queued =
@@ -339,6 +371,8 @@ impl<R: Recipient> Link<R> {
             is_silent: false,
             pinged_at: conditions.now,
             is_finishing: false,
+            outlasts_hold: false,
+            parking: None,
             unblock_at: Duration::ZERO,
             scripts: BTreeSet::new(),
         };
@@ -369,7 +403,7 @@ impl<R: Recipient> Link<R> {
         let since = *self.refused_since.get_or_insert(conditions.now);
         self.follow(conditions);
         if self.may_connect(conditions) {
-            let is_over = conditions.is_hold_over(since) || self.purpose == Purpose::Rescue;
+            let is_over = self.is_wait_over(conditions, since);
             self.has_waited = true;
             self.give_up(reason, problem, is_over, true);
         }
@@ -390,34 +424,59 @@ impl<R: Recipient> Link<R> {
             self.outputs.extend(self.queue.sent_reads().map(Output::Suspect));
         }
         let lost = self.queue.restart();
-        self.outputs
-            .extend(lost.into_iter().map(|recipient| Output::Fail(recipient, Failure::Unknown(reason))));
-        if self.has_state {
-            self.lose_state(reason, "its connection has ended");
+        for (recipient, command) in lost {
+            let miss = self.misses().then(|| Miss::of(&command)).flatten();
+            self.outputs.push_back(Output::without_server(recipient, miss, Failure::Unknown(reason)));
+        }
+        if self.has_confirmed_watch() {
+            self.lose_watch(WatchLoss::Interrupted(reason));
+        }
+        if self.purpose == Purpose::Messages {
+            self.fail_unsent(reason, "its connection has ended", |_| true);
+            self.queue.take_all();
+            self.outputs.push_back(Output::LoseState);
         }
     }
 
-    /// Ends a link with watches or subscriptions, which has no connection.
-    fn lose_state(&mut self, reason: Reason, problem: &str) {
-        for (Waiter { recipient, sending, .. }, _) in self.queue.take_all() {
-            self.outputs.extend(recipient.map(|recipient| match self.purpose {
-                Purpose::Commands => Output::Unwatched(recipient, sending),
-                _ => Output::Fail(recipient, Failure::NotSent(reason, problem.to_owned())),
-            }));
+    /// Follows a change of the routing, and returns the commands that must be routed again. The connection ends, unless it
+    /// watches keys that stay. `is_at_server` tells those, and `table` is `None` if no key is served.
+    pub fn take_for_routing(
+        &mut self,
+        conditions: &Conditions<'_>,
+        table: Option<&CommandTable>,
+        is_at_server: impl Fn(&[u8]) -> bool,
+    ) -> Vec<(R, Sending, Bytes)> {
+        if let Some(table) = table {
+            self.follow_keys(table, is_at_server);
         }
-        self.outputs.push_back(Output::LoseState);
-    }
-
-    /// Ends the connection because the routing has changed, and returns the commands that must be routed again.
-    pub fn take_for_routing(&mut self) -> Vec<(R, Sending, Bytes)> {
-        self.end(Reason::Superseded);
+        self.leave_edition(conditions);
         self.has_asked = false;
-        if self.has_state {
-            self.lose_state(Reason::Superseded, "the placement has changed");
-            return Vec::new();
+        if self.connection.is_none() && !self.has_confirmed_watch() {
+            self.watch = None;
         }
-        let queued = self.queue.take_all().into_iter();
-        queued.filter_map(|(waiter, command)| Some((waiter.recipient?, waiter.sending, command))).collect()
+        let mut taken = Vec::new();
+        self.queue.remove_unsent(
+            |waiter, _| matches!(waiter.sending.watch, WatchStep::None | WatchStep::Begins),
+            |recipient, sending, command| taken.push((recipient, sending, Bytes::copy_from_slice(command))),
+        );
+        if self.connection.is_none() {
+            self.queue.take_all();
+        }
+        taken
+    }
+
+    /// Parks or ends the connection, because its edition is no longer in force.
+    fn leave_edition(&mut self, conditions: &Conditions<'_>) {
+        let is_parked = self.is_parked();
+        if !self.may_park(conditions) || (self.queue.awaits_reply() && !is_parked) {
+            self.end(Reason::Superseded);
+        } else if !is_parked {
+            self.park(conditions.now, conditions.now);
+        }
+    }
+
+    fn is_parked(&self) -> bool {
+        self.connection.as_ref().is_some_and(|connection| connection.parking.is_some())
     }
 
     /// Obeys the verdict and the timers. Call it when the conditions change, and some times a second.
@@ -425,8 +484,14 @@ impl<R: Recipient> Link<R> {
         if self.purpose == Purpose::ReplicaReads {
             return self.follow_lease(conditions);
         }
+        self.when_down = conditions.when_down;
         let has_progressed = self.has_progressed;
-        if let Some(reason) = self.check_connection(conditions) {
+        let end = if self.is_parked() {
+            self.follow_parking(conditions)
+        } else {
+            self.check_connection(conditions)
+        };
+        if let Some(reason) = end {
             self.end(reason);
         }
         self.guard_caches(conditions.now, has_progressed);
@@ -443,7 +508,7 @@ impl<R: Recipient> Link<R> {
         if self.purpose == Purpose::Messages && self.connection.is_none() && conditions.is_any_server_usable {
             return self.do_without_server();
         }
-        let is_over = (conditions.is_hold_over(since) || self.purpose == Purpose::Rescue) && !is_carrying;
+        let is_over = self.is_wait_over(conditions, since) && !is_carrying;
         let is_down = match server.verdict {
             Verdict::Usable => false,
             Verdict::Away { is_responding, .. } => !(is_responding && is_carrying),
@@ -451,6 +516,18 @@ impl<R: Recipient> Link<R> {
         };
         self.has_waited |= is_down && self.connection.is_none() && self.queue.waiters().next().is_some();
         self.give_up(Reason::NoLiveOwner, problem, is_over, is_down);
+    }
+
+    /// Whether reads get the reply for missing keys in place of an error.
+    fn misses(&self) -> bool {
+        self.when_down == WhenDown::Miss && self.purpose == Purpose::Commands
+    }
+
+    /// Whether commands have waited long enough for a server that has not been usable since this time.
+    fn is_wait_over(&self, conditions: &Conditions<'_>, since: Duration) -> bool {
+        self.purpose == Purpose::Rescue
+            || conditions.is_hold_over(since)
+            || (self.misses() && conditions.waited_since(since) >= Some(HOLD_TIME_BEFORE_MISS))
     }
 
     /// Since when and why no connection may be opened.
@@ -471,7 +548,11 @@ impl<R: Recipient> Link<R> {
     /// Why the open connection must end now.
     fn check_connection(&mut self, conditions: &Conditions<'_>) -> Option<Reason> {
         let (now, has_other_stamp) = (conditions.now, self.has_other_stamp(conditions));
+        let may_park = self.may_park(conditions);
+        let may_outlast_hold = may_park && self.has_young_transaction(now);
+        let misses = self.misses();
         let connection = self.connection.as_mut()?;
+        connection.outlasts_hold = false;
         let owed = self.queue.waiters().next().map(|first| first.sending);
         if std::mem::take(&mut self.has_progressed) || owed.is_none() {
             connection.silent_since = now;
@@ -489,7 +570,13 @@ impl<R: Recipient> Link<R> {
             Some(server) => match server.verdict {
                 Verdict::Wrong { is_replica: false, .. } => return Some(Reason::Superseded),
                 Verdict::Wrong { is_replica: true, .. } => true,
+                _ if server.is_switching_keys && may_outlast_hold => {
+                    connection.outlasts_hold = true;
+                    false
+                }
                 _ if server.held_since.is_some() && self.purpose == Purpose::Commands => true,
+                // The commands that it has sent would wait for `reply_time_max`.
+                Verdict::Away { is_responding: false, .. } if misses => return Some(Reason::UpstreamTimeout),
                 Verdict::Away { since, is_responding: false, .. } if conditions.is_hold_over(since) => {
                     self.queue.close_after_sent();
                     false
@@ -516,6 +603,10 @@ impl<R: Recipient> Link<R> {
         }
         let silence = conditions.waited_since(connection.silent_since);
         match connection.is_finishing {
+            true if may_park && self.queue.is_closed() => {
+                self.park(now, now);
+                None
+            }
             _ if self.queue.is_closed() => Some(Reason::Misdirected),
             true => (silence > Some(FINISH_TIME_MAX)).then_some(Reason::Superseded),
             false => {
@@ -537,22 +628,40 @@ impl<R: Recipient> Link<R> {
         if is_over && self.connection.is_none() {
             self.queue.take_all();
         }
-        if self.has_state && self.connection.is_none() && self.queue.waiters().next().is_none() {
+        if self.purpose == Purpose::Messages
+            && self.connection.is_none()
+            && self.queue.waiters().next().is_none()
+        {
             self.outputs.push_back(Output::LoseState);
         }
     }
 
     fn fail_unsent(&mut self, reason: Reason, problem: &str, is_given_up: impl Fn(&R) -> bool) {
-        let failure = || Failure::NotSent(reason, problem.to_owned());
-        let failed = self.queue.remove_unsent(is_given_up);
-        self.outputs.extend(failed.into_iter().map(|recipient| Output::Fail(recipient, failure())));
+        let misses = self.misses();
+        let mut has_failed_transaction = false;
+        self.queue.remove_unsent(
+            |waiter, _| waiter.recipient.as_ref().is_some_and(&is_given_up),
+            |recipient, sending, command| {
+                has_failed_transaction |= sending.watch == WatchStep::Ends;
+                let miss = (misses && sending.watch == WatchStep::None).then(|| Miss::of(command)).flatten();
+                let failure = Failure::NotSent(reason, problem.to_owned());
+                self.outputs.push_back(Output::without_server(recipient, miss, failure));
+            },
+        );
+        // The server still watches the keys, and the next client of this link must not inherit that.
+        if has_failed_transaction {
+            self.end(reason);
+        }
     }
 }
 
-/// The reply of [`Output::Unwatched`]. `WATCH` succeeds, and `EXEC` says that the keys may have changed.
-#[must_use]
-pub fn unwatched_reply(sending: Sending, version: Version) -> Vec<u8> {
-    if sending.dropped_replies > 0 { write::null_array(version) } else { write::OK.to_vec() }
+impl<R> Output<R> {
+    fn without_server(recipient: R, miss: Option<Miss>, failure: Failure) -> Self {
+        match miss {
+            Some(miss) => Self::Miss(recipient, miss),
+            None => Self::Fail(recipient, failure),
+        }
+    }
 }
 
 /// Whether a change between these facts is a step of a move, or leaves the servers as they are.

@@ -9,6 +9,7 @@ use ringway_resp::reply::Reply;
 use ringway_resp::write;
 
 use super::stream_ends::{last_id, with_ids};
+use super::watch::WatchStep;
 use crate::login::is_primary;
 use crate::probe::is_forbidden;
 use crate::push_in_place;
@@ -48,6 +49,8 @@ pub struct Sending {
     pub reads_from_end: bool,
     /// The bytes are several commands. This many replies are dropped, and the next one is delivered.
     pub dropped_replies: u32,
+    /// What the command has to do with watched keys.
+    pub watch: WatchStep,
 }
 
 /// A command without a reply.
@@ -69,6 +72,8 @@ enum Role {
     Preparation,
     /// The command asks whether the server is a replica.
     Proof,
+    /// The link asks for itself, and keeps the reply.
+    Question,
 }
 
 /// The server has sent a reply to no command, or to a part of one.
@@ -97,6 +102,8 @@ pub(super) struct CommandQueue<R> {
     pub(super) unblocked_after: Option<Duration>,
     /// Set when the connection is to end: no bytes after this position are written.
     write_end: Option<usize>,
+    /// The replies to the last [`Self::ask_alone`].
+    own_replies: Vec<Vec<u8>>,
 }
 
 #[derive(Default)]
@@ -121,7 +128,7 @@ impl Sending {
     #[inline]
     #[must_use]
     pub fn of(effect: Effect) -> Self {
-        Self { effect, is_blocking: false, reads_from_end: false, dropped_replies: 0 }
+        Self { effect, is_blocking: false, reads_from_end: false, dropped_replies: 0, watch: WatchStep::None }
     }
 }
 
@@ -156,6 +163,7 @@ impl<R> Default for CommandQueue<R> {
             has_lost_script: false,
             unblocked_after: None,
             write_end: None,
+            own_replies: Vec::new(),
         }
     }
 }
@@ -192,6 +200,41 @@ impl<R: Recipient> CommandQueue<R> {
         self.bytes.extend_from_slice(&unsent);
         self.write_end = self.write_end.map(|end| end + command.len());
         self.waiters.insert(count, Waiter::own(command, role));
+    }
+
+    /// Sends these commands, and none of the queued ones until [`Self::reopen`]. The server must owe no reply.
+    pub(super) fn ask_alone(&mut self, commands: &[Vec<u8>]) {
+        assert_eq!(self.written, 0, "a question would follow a command of a client");
+        self.write_end = Some(0);
+        self.own_replies.clear();
+        for command in commands.iter().rev() {
+            self.insert(command, Role::Question);
+        }
+    }
+
+    pub(super) fn own_replies(&self) -> &[Vec<u8>] {
+        &self.own_replies
+    }
+
+    /// Lets the connection carry all queued commands again.
+    pub(super) fn reopen(&mut self) {
+        self.write_end = None;
+        self.own_replies = Vec::new();
+    }
+
+    /// Whether commands that this connection has sent may have to be repeated.
+    pub(super) fn needs_next_connection(&self) -> bool {
+        !self.refused.is_empty() || !self.doubted.is_empty()
+    }
+
+    /// Whether the socket has taken bytes of a command without a reply.
+    pub(super) fn awaits_reply(&self) -> bool {
+        self.written > 0
+    }
+
+    /// The commands of which the socket has taken no byte.
+    pub(super) fn unsent(&self) -> impl Iterator<Item = &Waiter<R>> {
+        self.waiters.range(self.sent().0..)
     }
 
     #[inline]
@@ -276,7 +319,7 @@ impl<R: Recipient> CommandQueue<R> {
         is_first
     }
 
-    /// Takes the next reply. `may_repeat`: the connection has no state, so a command means the same on another one.
+    /// Takes the next reply. `may_repeat`: the connection has no subscriptions, so a command means the same on another one.
     #[inline(always)]
     pub(super) fn answer(
         &mut self,
@@ -338,7 +381,8 @@ impl<R: Recipient> CommandQueue<R> {
         let Dropped { has_refusal, error, stream_ends, .. } = std::mem::take(&mut self.dropped);
         let mut waiter = self.waiters.pop_front().ok_or(UnexpectedReply)?;
         let knows_ends = dropped_replies > 0 && stream_ends.len() == dropped_replies as usize;
-        let may_repeat = may_repeat && (knows_ends || !reads_from_end);
+        let may_repeat =
+            may_repeat && (knows_ends || !reads_from_end) && waiter.sending.watch != WatchStep::Ends;
         if knows_ends {
             waiter.sending = waiter.sending.with_known_ids();
         }
@@ -370,6 +414,9 @@ impl<R: Recipient> CommandQueue<R> {
         // The next connection kills and loads again.
         if waiter.role == Role::Preparation && reply.0.starts_with(b"-BUSY") {
             self.close_after_sent();
+        }
+        if waiter.role == Role::Question {
+            self.own_replies.push(reply.0.to_vec());
         }
         if waiter.role == Role::Proof {
             self.resolve_doubt(!reply.is_error() && !is_primary(reply));
@@ -416,7 +463,7 @@ impl<R: Recipient> CommandQueue<R> {
 
     /// Prepares for the next connection. Returns the commands that the server may have executed and that must not be
     /// repeated. A harmless command is repeated, unless a write of the same client has followed it.
-    pub(super) fn restart(&mut self) -> Vec<R> {
+    pub(super) fn restart(&mut self) -> Vec<(R, Bytes)> {
         let (sent_count, _) = self.sent();
         let (refused, doubted) = (std::mem::take(&mut self.refused), std::mem::take(&mut self.doubted));
         let mut unsent = self.take_all();
@@ -434,7 +481,7 @@ impl<R: Recipient> CommandQueue<R> {
                 repeated.push((waiter, command));
             } else {
                 losing_clients.insert(client);
-                lost.extend(waiter.recipient);
+                lost.extend(waiter.recipient.map(|recipient| (recipient, command)));
             }
         }
         let kept = refused.into_iter().chain(repeated.into_iter().rev()).chain(unsent);
@@ -455,21 +502,35 @@ impl<R: Recipient> CommandQueue<R> {
         self.waiters.drain(..).map(take).collect()
     }
 
-    /// Takes out the unsent commands that `is_given_up` selects. The others move up within the buffer.
-    pub(super) fn remove_unsent(&mut self, is_given_up: impl Fn(&R) -> bool) -> Vec<R> {
+    /// Passes the clients' unsent commands that `is_chosen` selects to `take`. The others move up within the buffer.
+    pub(super) fn remove_unsent(
+        &mut self,
+        is_chosen: impl Fn(&Waiter<R>, &[u8]) -> bool,
+        mut take: impl FnMut(R, Sending, &[u8]),
+    ) {
         let (count, mut end) = self.sent();
-        let is_given_up = |waiter: &Waiter<R>| waiter.recipient.as_ref().is_some_and(&is_given_up);
-        if !self.waiters.range(count..).any(is_given_up) {
-            return Vec::new();
+        let is_chosen =
+            |waiter: &Waiter<R>, command: &[u8]| waiter.recipient.is_some() && is_chosen(waiter, command);
+        let mut rest = &self.bytes[end..];
+        let has_chosen = self.waiters.range(count..).any(|waiter| {
+            let command;
+            (command, rest) = rest.split_at(waiter.bytes);
+            is_chosen(waiter, command)
+        });
+        if !has_chosen {
+            return;
         }
-        let (mut start, write_end, mut removed) = (end, self.write_end, Vec::new());
+        let mut start = end;
+        let write_end = self.write_end;
         for waiter in self.waiters.split_off(count) {
             let (range, length) = (start..start + waiter.bytes, waiter.bytes);
             start = range.end;
-            if is_given_up(&waiter) {
+            if is_chosen(&waiter, &self.bytes[range.clone()]) {
                 let is_carried = write_end.is_some_and(|write_end| range.start < write_end);
                 self.write_end = self.write_end.map(|write_end| write_end - length * usize::from(is_carried));
-                removed.extend(waiter.recipient);
+                if let Some(recipient) = waiter.recipient {
+                    take(recipient, waiter.sending, &self.bytes[range]);
+                }
             } else {
                 self.bytes.copy_within(range, end);
                 end += length;
@@ -478,7 +539,6 @@ impl<R: Recipient> CommandQueue<R> {
         }
         self.bytes.truncate(end);
         self.shrink();
-        removed
     }
 
     #[inline]

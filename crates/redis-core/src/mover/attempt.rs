@@ -3,6 +3,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use ringway_resp::write;
+
 use super::copier::{BATCH_KEYS_MAX, Context, Copier, Counts, Side, Sizes};
 use super::large_keys::describe;
 use super::plan::Plan;
@@ -46,7 +48,8 @@ pub(super) struct Attempt {
 enum Step {
     /// The target gets the record with the token.
     Claiming,
-    /// Keys that move in must not be at the target already, because nobody knows which value is the right one.
+    /// Keys that move in must not be at the target already, because nobody knows which value is the right one. In other
+    /// moves, the target must have no hidden key that it would delete.
     Comparing,
     Copying,
     /// Changed keys are copied, which measures how long a hold would take.
@@ -190,19 +193,29 @@ impl Attempt {
     fn take_step(&mut self, io: &mut Io, scene: &Scene<'_>, servers: [&Watcher; 2]) -> Result<Need, String> {
         let (Scene { plan, edition, state, .. }, [source, target]) = (scene, servers);
         let of_target = target.edition().and_then(|edition| edition.record.moving.as_deref());
-        let needs_comparison = state.kind == Kind::MovingIn && !state.is_compared;
+        let needs_comparison = (state.kind == Kind::MovingIn && !state.is_compared) || state.awaits_search();
         self.step = match self.step {
             Step::Claiming if of_target.is_none_or(|own| own.mover != Some(self.token)) => {
                 return Ok(Need::Nothing);
             }
             Step::Claiming => {
                 self.copier.greet();
-                if needs_comparison {
+                if state.awaits_search() {
+                    self.copier.search_target(plan.pending(state));
+                } else if needs_comparison {
                     self.copier.compare(plan.pending(state));
                 }
                 Step::Comparing
             }
             Step::Comparing if needs_comparison => {
+                if let Some((database, key)) = &self.copier.hidden_key {
+                    let problem = format!(
+                        "{} has hidden keys that the move would delete, such as `{}` in database {database}",
+                        target.name(),
+                        write::echo(key).escape_debug()
+                    );
+                    return Ok(Need::Decision(state.given_up(problem).into()));
+                }
                 return Ok(self.decide(Move { is_compared: true, ..Move::clone(state) }, servers));
             }
             Step::Comparing => {

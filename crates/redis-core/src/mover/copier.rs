@@ -87,6 +87,8 @@ pub(super) struct Copier {
     work: Duration,
     resumes_at: Duration,
     pub(super) counts: Counts,
+    /// The first result of [`Self::search_target`], with its database.
+    pub(super) hidden_key: Option<(u8, Vec<u8>)>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -101,6 +103,8 @@ pub(super) struct Counts {
 enum Purpose {
     Copy,
     Compare,
+    /// The keys are at the target, and the first one ends the scan.
+    Search,
     Delete(Side),
 }
 
@@ -161,6 +165,12 @@ impl Copier {
     pub(super) fn compare(&mut self, partitions: Vec<u32>) {
         self.partitions = partitions.into_iter().collect();
         self.operations.push_back(Operation::ScanAll(Purpose::Compare));
+    }
+
+    /// Looks for a key of these partitions at the target, which [`Self::copy`] would delete.
+    pub(super) fn search_target(&mut self, partitions: Vec<u32>) {
+        self.partitions = partitions.into_iter().collect();
+        self.operations.push_back(Operation::ScanAll(Purpose::Search));
     }
 
     /// Copies the pair's keys of these partitions. With `empties_target`, the target first deletes its old values.
@@ -526,10 +536,14 @@ impl Copier {
         let mut keys: Vec<&[u8]> = items.flat_map(Reply::items).filter_map(Reply::text).collect();
         self.counts.scanned_keys += if purpose == Purpose::Copy { keys.len() as u64 } else { 0 };
         keys.retain(|key| self.partition_of(context, database, key).is_some());
+        if let (Purpose::Search, Some(key)) = (purpose, keys.first()) {
+            self.hidden_key.get_or_insert((database, key.to_vec()));
+            return;
+        }
         let owned = |keys: &[&[u8]]| keys.iter().map(|key| key.to_vec()).collect();
         let batches = keys.chunks(BATCH_KEYS_MAX).map(|keys| match purpose {
             Purpose::Copy => Operation::Read(database, owned(keys), Sizes::Small),
-            Purpose::Compare => Operation::Compare(database, owned(keys)),
+            Purpose::Compare | Purpose::Search => Operation::Compare(database, owned(keys)),
             Purpose::Delete(side) => {
                 self.write(side, database, keys.iter().map(|key| (*key, [0, 0], b"".as_slice())))
             }
@@ -635,6 +649,10 @@ impl Copier {
 
 impl Purpose {
     fn side(self) -> Side {
-        if let Self::Delete(side) = self { side } else { Side::Source }
+        match self {
+            Self::Copy | Self::Compare => Side::Source,
+            Self::Search => Side::Target,
+            Self::Delete(side) => side,
+        }
     }
 }

@@ -277,6 +277,10 @@ fn obey(wish: Wish, scene: &Scene<'_>, target: &Watcher) -> Need {
         Wish::Reversed(..) if scene.state.stage == Stage::Held => {
             Need::Decision(scene.state.released().into())
         }
+        // The clean-up of this pair would delete the hidden keys of its target.
+        Wish::Reversed(..) if scene.state.awaits_search() => {
+            Need::Decision(scene.plan.after(&scene.state.reversed()).into())
+        }
         Wish::Reversed(..) if standing == Standing::Current => Need::Decision(scene.state.reversed().into()),
         Wish::Reversed(..) if standing.needs_repair() => Need::Nothing,
         // A target that has got no key of this pair is not needed.

@@ -79,6 +79,11 @@ impl Preview {
         (self.examined, self.leftovers) = (self.examined + sample.len(), self.leftovers + scale(leftovers));
     }
 
+    /// The estimated number of hidden keys that the targets would delete.
+    pub(crate) fn hidden_keys(&self) -> u64 {
+        rounded(self.leftovers)
+    }
+
     /// Why a server with this much free memory cannot take its keys.
     pub(crate) fn lack_of_room(&self, server: &str, free_bytes: u64) -> Option<String> {
         let [_, bytes] = self.incoming.get(server).filter(|[_, bytes]| *bytes > free_bytes)?;
@@ -127,7 +132,7 @@ impl Preview {
         if self.leftovers > 0 {
             let _ = write!(
                 text,
-                "; the move deletes about {} hidden keys at its targets",
+                "; the move deletes about {} hidden keys at its targets, and `ringway check --servers` shows how to keep them",
                 rounded(self.leftovers)
             );
         }

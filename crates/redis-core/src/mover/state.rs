@@ -20,6 +20,10 @@ pub struct MoveOptions {
     pub hold_max: Option<Duration>,
     /// The servers are caches: a key may be lost, and its former value must not return.
     pub allows_eviction: bool,
+    /// The targets may delete hidden keys that the move would make visible.
+    pub deletes_hidden_keys: bool,
+    /// The move may begin although scripts in use may build keys.
+    pub allows_scripts: bool,
 }
 
 impl MoveOptions {
@@ -27,6 +31,11 @@ impl MoveOptions {
     pub const HOLD_MAX_DEFAULT: Duration = Duration::from_secs(10);
     /// The least and the greatest [`Self::hold_max`].
     pub const HOLD_MAX_RANGE: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(60)];
+
+    /// Whether the operator has given up the keys that no client finds. A cache may lose any key.
+    pub(crate) fn gives_up_hidden_keys(self) -> bool {
+        self.deletes_hidden_keys || self.allows_eviction
+    }
 }
 
 /// A move from [`Self::former`] to the layout of the record. Servers store its JSON, so the fields must keep their names.
@@ -44,7 +53,7 @@ pub(crate) struct Move {
     /// The boundary at which the source has last owned all keys that it stores.
     pub(crate) origin: u32,
     pub(crate) stage: Stage,
-    /// In [`Kind::MovingIn`]: the target had none of the source's keys before the first copy.
+    /// The target had none of the pair's keys before the first copy. Only a move that must know this looks.
     pub(crate) is_compared: bool,
     /// The [`Self::copied_in`] of the copies that the target has lost during the clean-up, once an operator has accepted that
     /// loss. Either server may have the last copy of a key, so the target is not emptied before the pair is copied again.
@@ -68,6 +77,9 @@ pub(crate) struct Move {
     /// The estimated time of the copy in the last of them.
     #[serde(default)]
     pub(crate) copy_ms: u64,
+    /// The move pauses itself instead of deleting a hidden key. Proxies of commit 1261036a and earlier drop this field.
+    #[serde(default)]
+    pub(crate) keeps_hidden_keys: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -130,6 +142,7 @@ impl Move {
             allows_eviction: kind == Kind::Sweep,
             long_holds: 0,
             copy_ms: 0,
+            keeps_hidden_keys: kind == Kind::Layouts,
         }
     }
 
@@ -138,8 +151,14 @@ impl Move {
         Self {
             hold_max_ms: options.hold_max.map(|time| time.as_millis() as u64).or(self.hold_max_ms),
             allows_eviction: options.allows_eviction || self.allows_eviction,
+            keeps_hidden_keys: self.keeps_hidden_keys && !options.gives_up_hidden_keys(),
             ..self.clone()
         }
+    }
+
+    /// Whether the target must be searched for hidden keys first. No key of the pair has been copied then.
+    pub(crate) fn awaits_search(&self) -> bool {
+        self.keeps_hidden_keys && !self.is_compared
     }
 
     /// The operator's limit of a long hold.

@@ -16,14 +16,18 @@ use crate::probe::Endpoint;
 use crate::record::Record;
 use crate::watcher::{TroubleKind, Watcher};
 
-/// Pause between two searches for misplaced keys, while the first placement is refused.
+/// Pause between two searches for misplaced keys, while the first placement is refused. After a long search, the pause
+/// is a multiple of its time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const PAUSE_PER_CHECK_TIME: u32 = 4;
+/// A search that takes longer is named as the reason why no key is served.
+const CHECK_TIME_USUAL: Duration = Duration::from_secs(3);
 /// Mean pause after a first placement has failed. It varies, so that two proxies do not refuse each other again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Largest number of unreachable servers that one finding names.
 const NAMED_SERVERS_MAX: usize = 5;
 
-/// The order to compare a sample of the stored keys with a placement.
+/// The order to compare the stored keys with a placement.
 #[derive(Debug, Clone)]
 pub struct KeyCheck {
     /// How partitions get their servers.
@@ -64,7 +68,7 @@ pub struct Survey {
 pub(super) struct FirstPlacement {
     /// The layout that the keys were last compared with.
     checked: Option<Layout>,
-    is_checking: bool,
+    checking_since: Option<Duration>,
     /// The keys fit the checked layout.
     is_allowed: bool,
     misplaced: Option<String>,
@@ -78,8 +82,10 @@ impl FirstPlacement {
     }
 
     pub(super) fn take_result(&mut self, now: Duration, result: Result<Option<String>, String>) {
-        (self.is_checking, self.is_allowed) = (false, result == Ok(None));
-        self.retry_at = now + if result.is_ok() { CHECK_INTERVAL } else { RETRY_PAUSE };
+        let check_time = now - self.checking_since.take().unwrap_or(now);
+        let pause = if result.is_ok() { CHECK_INTERVAL } else { RETRY_PAUSE };
+        self.is_allowed = result == Ok(None);
+        self.retry_at = now + pause.max(check_time * PAUSE_PER_CHECK_TIME);
         match result {
             Ok(misplaced) => self.misplaced = misplaced,
             Err(problem) => self.problem = Some(problem),
@@ -138,9 +144,10 @@ impl Supervisor {
                 Order::Place { layout: self.wanted.clone(), moving: None, replaces: None },
                 None,
             );
-        } else if !first.is_checking && (!is_checked || self.io.is_due(first.retry_at)) {
+        } else if first.checking_since.is_none() && (!is_checked || self.io.is_due(first.retry_at)) {
             first.misplaced.take_if(|_| !is_checked);
-            (first.checked, first.is_checking) = (Some(self.wanted.clone()), true);
+            first.checked = Some(self.wanted.clone());
+            first.checking_since = Some(self.io.now);
             self.io.outputs.push_back(Output::CheckKeys(self.key_check()));
         }
     }
@@ -191,6 +198,15 @@ impl Supervisor {
             return Some(
                 Finding::problem(Code::MisplacedKeys, Subject::Pool, fault, remedy).with_digest(digest),
             );
+        }
+        if self.first_placement.checking_since.is_some_and(|since| self.io.now > since + CHECK_TIME_USUAL) {
+            let fault = "the stored keys are being compared with the placement";
+            return Some(Finding::problem(
+                Code::NotPlaced,
+                Subject::Pool,
+                fault,
+                "`ringway status --wait` returns then",
+            ));
         }
         let problem = self.first_placement.problem.as_ref()?;
         Some(Finding::problem(Code::NotPlaced, Subject::Pool, problem, "the proxy tries again every second"))

@@ -68,7 +68,7 @@ pub enum Output {
     Ask(Ask),
     /// Reset the connection of a channel, and drop the open question of a transfer.
     Close(Channel),
-    /// Examine a sample of the stored keys.
+    /// Compare all stored keys with a placement.
     CheckKeys(KeyCheck),
     /// Fill this preview with samples of the stored keys.
     Preview(Box<Preview>),

@@ -16,6 +16,7 @@ use crate::mover::{Kind, Move, MoveOptions, Plan, Preview, Stage, Wish};
 use crate::placement::Placement;
 use crate::record::Edition;
 use crate::routing::Routing;
+use crate::script_uses::Suspects;
 use crate::watcher::Watcher;
 
 /// An order to pause, resume or take back a move has its result after this time.
@@ -194,7 +195,21 @@ impl Supervisor {
                 server.name()
             ));
         }
+        if let Some(suspects) = self.parted_scripts().filter(|_| !options.allows_scripts) {
+            return Err(format!(
+                "{}, and the move would leave such keys behind; see `ringway status`, and add `--allow-scripts` if \
+                 no such key is stored",
+                suspects.fault()
+            ));
+        }
         let Some((preview, _)) = &self.moves.preview else { return Ok(plan) };
+        if preview.hidden_keys() > 0 && !options.gives_up_hidden_keys() {
+            return Err(format!(
+                "the move would delete about {} hidden keys at its targets; `ringway check --servers` shows how to keep \
+                 them, and `--delete-hidden` gives them up",
+                preview.hidden_keys()
+            ));
+        }
         let limit = options.hold_max.unwrap_or(MoveOptions::HOLD_MAX_DEFAULT);
         if let Some((key, time)) = preview.longest_wait().filter(|(_, time)| *time > limit) {
             let raise = if time <= MoveOptions::HOLD_MAX_RANGE[1] { ", or raise `--hold-max`" } else { "" };
@@ -206,6 +221,11 @@ impl Supervisor {
             preview.lack_of_room(server.name(), server.report.as_ref().ok()?.health.free_bytes?)
         };
         servers.iter().find_map(lack_of_room).or_else(|| preview.obstacle.clone()).map_or(Ok(plan), Err)
+    }
+
+    /// The scripts that the proposed move may part from their keys.
+    fn parted_scripts(&self) -> Option<Suspects> {
+        self.usage.scripts.parted_by(self.moves.proposal.as_ref()?)
     }
 
     /// The servers that would give or get keys. The error says why one of them cannot.
@@ -237,7 +257,12 @@ impl Supervisor {
     /// The advice to commit a digest with `--move`. The error says why keys cannot move.
     pub(super) fn move_offer(&self, digest: &str) -> Result<String, String> {
         let most = MoveOptions::HOLD_MAX_RANGE[1];
-        let plan = self.movable_plan(MoveOptions { hold_max: Some(most), allows_eviction: true })?;
+        let plan = self.movable_plan(MoveOptions {
+            hold_max: Some(most),
+            allows_eviction: true,
+            deletes_hidden_keys: true,
+            allows_scripts: true,
+        })?;
         let preview = self.moves.preview.as_ref().map(|(preview, _)| preview);
         let wait = preview
             .and_then(|it| it.longest_wait())
@@ -253,9 +278,19 @@ impl Supervisor {
         };
         let (amount, details) =
             preview.map_or(("the keys".to_owned(), String::new()), |it| (it.amount(), it.details()));
+        let has_hidden_keys = preview.is_some_and(|it| it.hidden_keys() > 0);
+        let hidden = if has_hidden_keys && eviction.is_empty() { " --delete-hidden" } else { "" };
+        let scripts = self.parted_scripts().map_or_else(String::new, |suspects| {
+            format!(
+                "; {}, which the move would leave behind: write {}, and add `--allow-scripts` once no such key is \
+                 stored (docs/guide/redis-moves.md)",
+                suspects.fault(),
+                suspects.remedy()
+            )
+        });
         Ok(format!(
-            "run `ringway commit {digest} --move{hold_max}{eviction}` to move {amount}{loss}; without `--move` they \
-             are not found any more{details}"
+            "run `ringway commit {digest} --move{hold_max}{eviction}{hidden}` to move {amount}{loss}; without `--move` \
+             they are not found any more{scripts}{details}"
         ))
     }
 
@@ -442,10 +477,16 @@ impl Supervisor {
             |code, fault: String, remedy: &str| Finding::warning(code, Subject::Pool, fault, remedy);
         findings.extend(if let Some(problem) = state.progress.problem.as_ref().filter(|_| state.has_given_up()) {
             let digest = findings::options_digest(&self.settings.pool, edition, state);
-            let remedy = format!(
-                "no key is lost; remove the cause or make the key smaller, and run `ringway resume`; or allow a longer \
-                 wait by `ringway commit {digest} --move --hold-max TIME`"
-            );
+            let remedy = match state.awaits_search() {
+                true => format!(
+                    "no key is lost; take the move back, and `ringway check --servers` shows how to keep them; or give \
+                     them up by `ringway commit {digest} --move --delete-hidden`"
+                ),
+                false => format!(
+                    "no key is lost; remove the cause or make the key smaller, and run `ringway resume`; or allow a \
+                     longer wait by `ringway commit {digest} --move --hold-max TIME`"
+                ),
+            };
             Some(warning(Code::MoveStalled, format!("the move has paused itself: {problem}"), &remedy).with_digest(digest))
         } else if state.is_held_long() {
             None

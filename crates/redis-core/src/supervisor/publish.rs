@@ -65,7 +65,7 @@ impl Supervisor {
         let of_servers: Vec<_> = of_servers
             .flat_map(|watcher| {
                 self.cluster.stranger(watcher).into_iter().chain(findings::of_server(
-                    pool,
+                    &self.settings,
                     now,
                     &self.keeper,
                     watcher,
@@ -109,6 +109,9 @@ impl Supervisor {
         }
         if facts.members.len() > 1 && facts.rules.spread.contains(&true) && !self.settings.is_cluster {
             findings.extend(findings::of_modules(&facts.commands.modules));
+        }
+        if facts.members.len() > 1 && self.settings.has_record() {
+            findings.extend(findings::of_new_scripts(&self.usage, now, &facts.rules));
         }
         published.script_known_since =
             self.usage.keyless_script.as_ref().map(|_| published.script_known_since.unwrap_or(now));
@@ -208,9 +211,11 @@ impl Supervisor {
                     }
                 },
             };
-        let is_held = self.keeper.accepted.is_some()
-            || matches!(standing, Some(Standing::Outdated | Standing::Holding | Standing::Incomplete))
-            || in_force.into_iter().chain(watcher.edition()).any(|edition| edition.holds(watcher.name()));
+        let awaits_record = self.keeper.accepted.is_some()
+            || matches!(standing, Some(Standing::Outdated | Standing::Holding | Standing::Incomplete));
+        let is_held_by_move =
+            in_force.into_iter().chain(watcher.edition()).any(|edition| edition.holds(watcher.name()));
+        let is_held = awaits_record || is_held_by_move;
         let texts = watcher.report.as_ref().ok().map(|report| &report.record);
         let place = match texts.map(|texts| (&texts.key, &texts.library)) {
             Some((None, _)) => RecordPlace::LibraryOnly,
@@ -225,6 +230,7 @@ impl Supervisor {
         ServerFacts {
             verdict,
             held_since: is_held.then(|| former.and_then(|former| former.held_since).unwrap_or(now)),
+            is_switching_keys: is_held_by_move && !awaits_record,
             excused_until: self
                 .planned_wait_for(watcher)
                 .unwrap_or(former.map_or(Duration::ZERO, |it| it.excused_until.min(now))),

@@ -11,6 +11,7 @@ use ringway_net::buffers::PooledBuffer;
 use ringway_net::clock;
 use ringway_net::counters::ConnectionEnd;
 use ringway_net::edge::{ClientStream, Connection, DrainWatch, Transport as _};
+use ringway_redis_core::departure::{Activity, Departure};
 use ringway_resp::request::RequestParser;
 use ringway_resp::write;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _};
@@ -105,12 +106,19 @@ struct ClientConnection {
 
 enum State {
     Open,
-    /// The worker stops. Nothing changes for the client until the timer ends.
-    Stopping(Pin<Box<Sleep>>),
-    /// The worker stops, and the client has been told to connect anew. It is served until then, or until the timer ends.
-    Moving(Pin<Box<Sleep>>),
+    /// The worker stops, and serves the client as usual until the moment to close it.
+    Stopping(Box<Stop>),
     /// Further input is ignored. The connection ends when the commands that have arrived are answered.
     Closing(ConnectionEnd),
+}
+
+struct Stop {
+    drain_end: Duration,
+    /// `None` while the connection is new.
+    departure: Option<Departure>,
+    /// The last [`ClientConnection::read_at`] that the departure knows of.
+    read_at: Instant,
+    timer: Pin<Box<Sleep>>,
 }
 
 impl Drop for ClientConnection {
@@ -273,22 +281,46 @@ impl ClientConnection {
         if self.client.must_close() && !matches!(self.state, State::Closing(_)) {
             self.state = State::Closing(ConnectionEnd::Broken);
         }
-        if matches!(self.state, State::Open) && self.drain.is_draining(cx) {
-            self.state = State::Stopping(Box::pin(sleep_until(self.client.entry.since + NEW_CLIENT_TIME)));
-        }
-        if let State::Stopping(timer) = &mut self.state
-            && timer.as_mut().poll(cx).is_ready()
-        {
-            self.state = match self.session.announce_move() {
-                Some(time) => State::Moving(Box::pin(sleep(time))),
-                None => State::Closing(ConnectionEnd::Finished),
-            };
-        }
-        if let State::Moving(timer) = &mut self.state
-            && timer.as_mut().poll(cx).is_ready()
-        {
+        if self.drain.is_draining(cx) && self.follow_stop(cx).is_ready() {
             self.state = State::Closing(ConnectionEnd::Finished);
         }
+    }
+
+    /// Ready when a worker that stops must close this client.
+    #[cold]
+    fn follow_stop(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let shared = &self.client.shared;
+        let now = shared.now();
+        if matches!(self.state, State::Open) {
+            self.state = State::Stopping(Box::new(Stop {
+                drain_end: now + shared.options.borrow().drain_time,
+                departure: None,
+                read_at: self.read_at,
+                timer: Box::pin(sleep_until(self.client.entry.since + NEW_CLIENT_TIME)),
+            }));
+        }
+        let State::Stopping(stop) = &mut self.state else { return Poll::Pending };
+        let has_sent = std::mem::replace(&mut stop.read_at, self.read_at) != self.read_at;
+        if stop.departure.is_none() {
+            ready!(stop.timer.as_mut().poll(cx));
+        }
+        let departure = stop.departure.get_or_insert_with(|| match self.session.announce_move() {
+            Some(time) => Departure::announced(now + time, stop.drain_end),
+            None => Departure::new(now, stop.drain_end),
+        });
+        let activity = if self.session.is_in_transaction() {
+            Activity::InTransaction
+        } else if self.session.is_idle() && self.input.is_empty() {
+            Activity::Quiet
+        } else {
+            Activity::Busy
+        };
+        let close_at = departure.close_at(now, activity, has_sent);
+        if close_at <= now {
+            return Poll::Ready(());
+        }
+        stop.timer.as_mut().reset(shared.started + close_at);
+        stop.timer.as_mut().poll(cx)
     }
 
     /// Ready when all replies that have arrived are written.

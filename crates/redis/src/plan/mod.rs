@@ -18,7 +18,7 @@ use ringway_resp::{Version, merge, write};
 use ringway_topology::Partition;
 
 use crate::client::gather::{Merge, unless_error};
-use crate::service::script_digest;
+use crate::service::{hex_digest, script_digest};
 use crate::view::{Keyspace, View};
 
 const WHOLE_DATABASE: &str = "use a whole database (`redis.databases`)";
@@ -226,7 +226,7 @@ impl Planner<'_> {
             ))),
             // The text of a function, and of a script that only another proxy has seen, is unknown.
             (Partitions::None, _) if self.view.servers.len() > 1 => {
-                let hex = || script_digest(request.word(1)).map(|byte| format!("{byte:02x}")).concat();
+                let hex = || hex_digest(&script_digest(request.word(1)));
                 let name =
                     || if command.action == Action::Script { hex() } else { write::echo(request.word(1)) };
                 self.view.shared.keyless_script.get_or_init(name);

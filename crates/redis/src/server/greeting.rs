@@ -6,6 +6,7 @@ use std::time::Duration;
 use ringway_dispatch::Node;
 use ringway_net::buffers::PooledBuffer;
 use ringway_net::upstream::{ConnectionLease, Fallback, Resend};
+use ringway_redis_core::is_wrong_password;
 use ringway_redis_core::link::{Greeted, Greeting};
 use ringway_resp::reply::ReplyScanner;
 use ringway_route::Reason;
@@ -23,9 +24,36 @@ const REPLY_BYTES_MAX: usize = 4 << 20;
 pub(super) async fn connect(
     view: &View,
     node: &Node,
-    greeting: Greeting,
+    mut greeting: Greeting,
     see_replies: impl FnOnce(&Greeting, &[Vec<u8>]),
 ) -> Result<(ConnectionLease, Greeted), (Reason, String)> {
+    let shared = &view.shared;
+    let is_refused =
+        |(_, replies): &(_, Vec<Vec<u8>>)| replies.first().is_some_and(|it| is_wrong_password(it));
+    let mut greeted = greet(view, node, &greeting).await?;
+    if is_refused(&greeted) {
+        for hello in shared.other_logins(&greeting.commands[0]) {
+            greeting.commands[0] = hello;
+            greeted = greet(view, node, &greeting).await?;
+            if !is_refused(&greeted) {
+                shared.refusing_server.send_replace(Some((node.id.clone(), node.addr, shared.now())));
+                break;
+            }
+        }
+    }
+    let (lease, replies) = greeted;
+    see_replies(&greeting, &replies);
+    let greeted =
+        greeting.check(&replies, &shared.abandoned).map_err(|problem| (Reason::NoLiveOwner, problem))?;
+    Ok((lease, greeted))
+}
+
+/// Sends the greeting on a new connection.
+async fn greet(
+    view: &View,
+    node: &Node,
+    greeting: &Greeting,
+) -> Result<(ConnectionLease, Vec<Vec<u8>>), (Reason, String)> {
     let lease = view
         .dispatcher()
         .connections
@@ -41,10 +69,7 @@ pub(super) async fn connect(
     lease.leave_pool();
     let replies = timeout(GREETING_TIME_MAX, exchange(&mut lease, &greeting.commands)).await;
     let replies = replies.map_err(|_| (Reason::UpstreamTimeout, "it does not respond".to_owned()))?;
-    let greeted = replies
-        .inspect(|replies| see_replies(&greeting, replies))
-        .and_then(|replies| greeting.check(&replies, &view.shared.abandoned));
-    Ok((lease, greeted.map_err(|problem| (Reason::NoLiveOwner, problem))?))
+    Ok((lease, replies.map_err(|problem| (Reason::NoLiveOwner, problem))?))
 }
 
 /// The replies until the server closes the connection, as one with too many clients does after its error.

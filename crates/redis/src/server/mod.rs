@@ -99,6 +99,7 @@ impl Server {
         let unwatched = |pool: &Facts| ServerFacts {
             verdict: pool.verdict_of_unlisted(is_stopped_in_map),
             held_since: None,
+            is_switching_keys: false,
             excused_until: Duration::ZERO,
             stamp: None,
             address: node.addr,
@@ -212,7 +213,7 @@ impl OwnLink {
         let is_ordinary = self.link.purpose != Purpose::Rescue && !self.is_unblocked;
         self.is_returned = spare.len() < SPARE_LINKS_MAX && is_ordinary;
         if self.is_returned {
-            self.link.set_has_state(self.link.purpose == Purpose::Messages);
+            self.link.end_watch();
             self.link.subscriber.take();
             spare.push((Rc::clone(&self.link), Instant::now()));
         }

@@ -28,7 +28,8 @@ impl Session {
         // Other commands wait at the link to the held server, if they need it.
         let needs_all_servers = match command.action {
             Action::Session(SessionCommand::Exec) => {
-                self.transaction.as_ref().is_some_and(Transaction::has_several_partitions)
+                self.watch.is_none()
+                    && self.transaction.as_ref().is_some_and(Transaction::has_several_partitions)
             }
             action => matches!(action, Action::Servers(_)),
         };
@@ -54,7 +55,7 @@ impl Session {
             self.transaction = None;
             self.unwatch();
         } else if command.action == Action::Session(SessionCommand::Watch) {
-            self.watch = Some(super::Watch::Failed);
+            self.watch = Some(super::Watch::Refused);
         }
         let failure =
             planner.view.failure(Reason::NotReady, None, "a commit is under way; see `ringway status`");

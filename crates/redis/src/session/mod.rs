@@ -11,12 +11,15 @@ mod pause;
 mod read_only;
 mod redirects;
 mod replan;
+mod scripts;
 mod simple;
 mod subscriptions;
 mod tracking;
 mod transaction;
 mod wait;
+mod watch;
 
+use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::Context;
@@ -27,6 +30,7 @@ use ringway_redis_core::DEFAULT_USER;
 use ringway_redis_core::link::with_stream_ends;
 use ringway_resp::action::{Action, ServerCommand, SessionCommand, sets_state};
 use ringway_resp::command::{Command, Effect, has_block_option, reads_from_end};
+use ringway_resp::keys::prefix_pattern;
 use ringway_resp::request::Request;
 use ringway_resp::{Version, write};
 use ringway_route::Reason;
@@ -37,7 +41,8 @@ pub(crate) use self::redirects::Redirected;
 pub(crate) use self::replan::replan;
 use self::subscriptions::Subscriptions;
 use self::tracking::Tracking;
-use self::transaction::{Transaction, Watch};
+use self::transaction::Transaction;
+use self::watch::Watch;
 use crate::client::gather::{Merge, Recipient};
 use crate::client::{Client, LoggedCommand, OpenCommand};
 use crate::counters::{Failure, Origin};
@@ -50,6 +55,8 @@ use crate::worker::Worker;
 
 /// Memory of a part of a command besides its keys and values, roughly.
 const PART_OVERHEAD_BYTES: usize = 128;
+/// Largest number of patterns in the group that the finding about `CROSSSLOT` suggests.
+const NAMED_PATTERNS_MAX: usize = 4;
 
 /// What became of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -183,9 +190,15 @@ impl Session {
         self.wait == Wait::Forever || (self.client.is_answered() && !self.is_held)
     }
 
-    /// Bytes of the commands between `MULTI` and `EXEC`, and of the subscriptions.
+    /// Whether the client has sent `WATCH` or `MULTI`, and has not ended that transaction.
+    pub(crate) fn is_in_transaction(&self) -> bool {
+        self.watch.is_some() || self.transaction.is_some()
+    }
+
+    /// Bytes of the open transaction, and of the subscriptions.
     pub(crate) fn queued_bytes(&self) -> usize {
         self.transaction.as_ref().map_or(0, Transaction::bytes)
+            + self.watch.as_ref().map_or(0, Watch::bytes)
             + self.subscriptions.as_ref().map_or(0, |all| all.bytes())
     }
 
@@ -417,6 +430,8 @@ impl Session {
             _ if self.worker.is_cluster && concerns_all_servers(command) => Lane::Alone,
             // A subscriber must find what the client has written before, also on other servers.
             Action::Publish if may_overtake_writes(planner) && !self.may_publish() => Lane::Alone,
+            // The command may take the link that watches the keys.
+            _ if self.is_watching_during_move(planner.keys) => Lane::Alone,
             _ => Lane::Shared,
         }
     }
@@ -461,6 +476,11 @@ impl Session {
             self.note_write(call.planner.keys, server);
         }
         let primary = &call.planner.view.servers[server];
+        if lane == Lane::Alone
+            && let Some(link) = self.link_through_hold(call.planner.keys, primary)
+        {
+            return link;
+        }
         let replica = may_use_replica.then(|| self.choose_replica(primary)).flatten();
         let server = replica.as_ref().unwrap_or(primary);
         let dialect = Dialect { is_tracking: self.dialect.is_tracking && replica.is_none(), ..self.dialect };
@@ -473,18 +493,6 @@ impl Session {
         let link = Rc::clone(&own);
         self.borrowed.push(own);
         link
-    }
-
-    /// Remembers the script of `EVAL` and `SCRIPT LOAD`, and forgets all at `SCRIPT FLUSH`.
-    fn note_scripts(&self, Call { command, request, .. }: Call<'_>) {
-        let shared = &self.worker.shared;
-        match command.action {
-            Action::Script => shared.remember_script(request.word(1)),
-            _ if command.name != "script" => {}
-            _ if request.has_word(1, "LOAD") => shared.remember_script(request.word(2)),
-            _ if request.has_word(1, "FLUSH") => shared.forget_scripts(),
-            _ => {}
-        }
     }
 
     /// Reserves the place for the reply to a command that servers get. Later commands wait if its lane is not shared.
@@ -515,7 +523,7 @@ impl Session {
         let effect = if is_blocking { call.command.effect.max(Effect::Other) } else { call.command.effect };
         let reads_from_end =
             is_blocking && call.command.action == Action::ReadStreams && reads_from_end(call.request);
-        (place, Sending { effect, is_blocking, reads_from_end, dropped_replies: 0 })
+        (place, Sending { is_blocking, reads_from_end, ..Sending::of(effect) })
     }
 
     /// Answers a command in the proxy.
@@ -530,6 +538,9 @@ impl Session {
     }
 
     fn answer_as(&mut self, origin: Origin, call: Option<Call<'_>>, reply: &[u8]) -> Progress {
+        if let Some(call) = call.filter(|_| reply == write::CROSSSLOT) {
+            self.count_crossslot(call);
+        }
         let command = call.map(|call| call.command);
         let place = self.client.open(OpenCommand::own(command, origin, self.logged(call, None)));
         self.client.deliver(place, reply, Observation::default());
@@ -539,10 +550,27 @@ impl Session {
     /// Answers with an error after which an open transaction is not executed.
     #[cold]
     fn refuse(&mut self, call: Option<Call<'_>>, reply: &[u8]) -> Progress {
+        self.answer(call, reply);
         if let Some(transaction) = &mut self.transaction {
             transaction.abort();
         }
-        self.answer(call, reply)
+        Progress::Done
+    }
+
+    /// Counts a command whose keys are in several partitions, with the group that would keep them together.
+    #[cold]
+    fn count_crossslot(&self, call: Call<'_>) {
+        let mut patterns = BTreeSet::from_iter(self.watched_key().and_then(prefix_pattern));
+        let queued = self.transaction.iter().flat_map(Transaction::requests);
+        for request in queued.chain([call.request]) {
+            let Some(command) = call.planner.keys.facts.commands.table.find(request) else { continue };
+            command.for_each_key(request, |key| {
+                if patterns.len() < NAMED_PATTERNS_MAX {
+                    patterns.extend(prefix_pattern(key));
+                }
+            });
+        }
+        self.client.counters.crossslot(&call.command.name, &patterns);
     }
 
     #[inline]

@@ -1,4 +1,4 @@
-//! Commands that a node of a Redis Cluster has sent elsewhere, and blocking commands whose keys have moved.
+//! Commands that a node of a Redis Cluster has sent elsewhere, and blocking commands and `WATCH` whose keys have moved.
 //!
 //! They go on in the order in which they came back, and the client's further commands wait for all replies. So the commands
 //! for one key keep their order.
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::{Session, Wait};
 use crate::server::Server;
-use crate::server::link::{Purpose, Sending, Ticket};
+use crate::server::link::{Purpose, Sending, Ticket, WatchStep};
 use crate::view::View;
 
 const ASKING: &[u8] = b"*1\r\n$6\r\nASKING\r\n";
@@ -80,6 +80,9 @@ impl Session {
 
     fn send_again(&mut self, view: &View, server: &Rc<Server>, redirected: Redirected) {
         let Redirected { redirect, command, mut sending, ticket, .. } = redirected;
+        if sending.watch == WatchStep::Begins {
+            return self.watch_at(view, server, &command, ticket);
+        }
         // A command that went by a shared link may have later ones behind it, which must find it on theirs.
         let link = if !self.borrowed.is_empty() {
             let own = server.borrow_link(&self.worker, self.dialect, Purpose::Commands);

@@ -82,6 +82,7 @@ impl Session {
     fn batch<'v>(&self, keys: Keyspace<'v>) -> Option<Batch<'v>> {
         let is_usual = self.wait == Wait::Nothing
             && self.map_number == keys.view.map_number
+            && self.watch.is_none()
             && !(self.is_special() | self.is_read_only | self.dialect.is_tracking)
             && keys.facts.held_since.is_none()
             && self.client.counters.access_log.is_none()

@@ -119,8 +119,9 @@ impl Session {
             return;
         }
         let (mut caches, cache) = (self.worker.caches.borrow_mut(), Cache::of(&self.client));
-        let (reads_end, is_link_shared) = (self.client.next_place(), self.borrowed.is_empty());
-        for Call { command, request, .. } in calls {
+        let reads_end = self.client.next_place();
+        for Call { planner, command, request } in calls {
+            let is_link_shared = self.borrowed.is_empty() && !self.is_watching_during_move(planner.keys);
             let is_usage = command.name == "memory" && request.has_word(1, "USAGE");
             let is_cached =
                 self.may_cache() && (is_usage || matches!(command.effect, Effect::Read | Effect::Script));

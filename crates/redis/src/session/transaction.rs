@@ -1,4 +1,4 @@
-//! `MULTI`, `EXEC` and `WATCH`. The proxy keeps a transaction until `EXEC`, and then sends each server its part in one
+//! `MULTI` and `EXEC`. The proxy keeps a transaction until `EXEC`, and then sends each server its part in one
 //! piece. So a shared link never has an open transaction.
 
 use std::rc::Rc;
@@ -7,20 +7,22 @@ use ringway_redis_core::record::Stamp;
 use ringway_resp::action::{Action, SessionCommand};
 use ringway_resp::command::Effect;
 use ringway_resp::reply::Reply;
-use ringway_resp::request::OwnedRequest;
+use ringway_resp::request::{OwnedRequest, Request};
 use ringway_resp::{Version, write};
-use ringway_topology::Partition;
 
 use super::blocks::{Block, Outcome, add_command, assemble, block_of};
+use super::watch::{Watch, WatchEnd};
 use super::{Call, Lane, Progress, Session, switches_tracking};
 use crate::client::ArrivingReply;
 use crate::client::gather::Recipient;
 use crate::plan::{Partitions, Plan};
-use crate::server::link::{Purpose, Ticket};
+use crate::server::link::{Sending, Ticket, WatchStep};
 use crate::server::{OwnLink, SHARED_BYTES_MAX};
 
 /// Memory of a queued command besides its bytes, roughly.
 const QUEUED_OVERHEAD_BYTES: usize = 96;
+const WATCH_REFUSED: &str =
+    "EXECABORT Transaction discarded because of: WATCH has failed, or SELECT or HELLO has followed it";
 
 /// The commands since `MULTI`.
 #[derive(Default)]
@@ -34,17 +36,13 @@ pub(super) struct Transaction {
     routing: (Option<Stamp>, usize),
 }
 
-/// The keys that a client watches.
-pub(super) enum Watch {
-    /// The server of this partition watches them for this link.
-    At(Partition, OwnLink),
-    /// Some keys are not watched, so the next transaction must not be executed.
-    Failed,
-}
-
 impl Transaction {
     pub(super) fn bytes(&self) -> usize {
         self.bytes + self.commands.len() * QUEUED_OVERHEAD_BYTES
+    }
+
+    pub(super) fn requests(&self) -> impl Iterator<Item = Request<'_>> {
+        self.commands.iter().map(OwnedRequest::request)
     }
 
     pub(super) fn has_several_partitions(&self) -> bool {
@@ -121,11 +119,7 @@ impl Session {
             Ok((own, _)) => own,
             Err(refusal) => return self.refuse(Some(call), &refusal),
         };
-        // A move that ends the link may have given the keys another partition.
-        let watched = match &self.watch {
-            Some(Watch::At(partition, link)) if !link.is_closed() => Partitions::One(*partition),
-            _ => Partitions::None,
-        };
+        let watched = self.watch.as_ref().map_or(Partitions::None, |watch| watch.partitions(planner.keys));
         let Some(transaction) = &mut self.transaction else { return Progress::Done };
         transaction.follow_routing(call);
         let all = transaction.partitions.and(own).and(watched);
@@ -163,15 +157,14 @@ impl Session {
             return self.answer(Some(call), &refusal);
         }
         let view = call.planner.view;
-        let watched = match self.watch.take() {
+        let watched = match self.watch.take().map(|watch| watch.end(call.planner.keys)) {
             None => None,
-            Some(Watch::At(partition, link))
-                if !link.is_closed() && link.is_to(&view.servers[view.owner(partition)]) =>
-            {
-                Some((view.owner(partition), link))
+            Some(WatchEnd::Intact(server, link)) => Some((server, link)),
+            Some(WatchEnd::Moved) => {
+                return self.answer(Some(call), &write::null_array(self.dialect.version));
             }
-            // The keys may have changed while no server watched them.
-            Some(_) => return self.answer(Some(call), &write::null_array(self.dialect.version)),
+            Some(WatchEnd::Interrupted(failure)) => return self.fail(Some(call), &failure),
+            Some(WatchEnd::Refused) => return self.answer(Some(call), &write::error(WATCH_REFUSED)),
         };
         let first_server = match transaction.partitions {
             Partitions::One(partition) => Some(view.owner(partition)),
@@ -246,12 +239,8 @@ impl Session {
                 .sum(),
         );
         let (place, _) = self.open_with_bytes(call, server, lane, bytes);
-        let (is_watched, version) = (watching.is_some(), self.dialect.version);
-        let merge = Box::new(move |replies: &[Reply<'_>]| match replies {
-            // Nothing is done, and the next primary has not watched the keys. Clients try again after nil.
-            [reply] if is_watched && reply.is_refusal_of_replica() => write::null_array(version),
-            _ => assemble(outcomes, replies),
-        });
+        let merge = Box::new(move |replies: &[Reply<'_>]| assemble(outcomes, replies));
+        let watch = if watching.is_some() { WatchStep::Ends } else { WatchStep::None };
         let recipients = Recipient::parts(&self.client, place, blocks.len(), merge);
         for (mut block, recipient) in blocks.into_iter().zip(recipients) {
             if block.effect > Effect::Other {
@@ -261,73 +250,16 @@ impl Session {
                 || self.link_for(call, block.server, lane, block.suits_replica),
                 |own| Rc::clone(own),
             );
-            let sending = block.finish();
+            let sending = Sending { watch, ..block.finish() };
             link.send_any(call.planner.view, &block.bytes, sending, Ticket::new(recipient, sending));
         }
         self.borrowed.extend(watching);
     }
 
-    pub(super) fn watch(&mut self, call: Call<'_>) -> Progress {
-        if self.transaction.is_some() {
-            return self.answer(Some(call), &write::error("ERR WATCH inside MULTI is not allowed"));
-        }
-        let view = call.planner.view;
-        let watched = if let Some(Watch::At(partition, _)) = self.watch { Some(partition) } else { None };
-        let mut partitions = call.planner.partitions(call.command, call.request).0;
-        let all = watched.map_or(partitions, |watched| partitions.and(Partitions::One(watched)));
-        if all == Partitions::Several && call.planner.relies_on_one_server(call.command) {
-            partitions = Partitions::One(watched.unwrap_or(Partition(0)));
-        }
-        let (partition, link) = match (partitions, self.watch.take()) {
-            (Partitions::One(partition), None) => {
-                let server = &view.servers[view.owner(partition)];
-                (partition, server.borrow_link(&self.worker, self.dialect, Purpose::Commands))
-            }
-            (Partitions::One(partition), Some(Watch::At(watched, link)))
-                if partition == watched && !link.is_closed() =>
-            {
-                (partition, link)
-            }
-            (partitions, watch) => {
-                let has_failed_before = match watch {
-                    Some(Watch::At(_, link)) => link.is_closed(),
-                    watch => watch.is_some(),
-                };
-                self.watch = Some(Watch::Failed);
-                let is_fine = has_failed_before && partitions != Partitions::Several;
-                return self.answer(Some(call), if is_fine { write::OK } else { write::CROSSSLOT });
-            }
-        };
-        let (place, sending) = self.open(call, Some(view.owner(partition)), Lane::Own);
-        self.invalidate_watched(call);
-        link.set_has_state(true);
-        let watching = Rc::downgrade(&link);
-        let merge = Box::new(move |replies: &[Reply<'_>]| {
-            if let Some(link) = watching.upgrade().filter(|_| replies[0].is_error()) {
-                link.close();
-            }
-            replies[0].0.to_vec()
-        });
-        for recipient in Recipient::parts(&self.client, place, 1, merge) {
-            link.send(call.request.bytes(), sending, Some(Ticket::new(recipient, sending)));
-        }
-        self.watch = Some(Watch::At(partition, link));
-        Progress::Done
-    }
-
-    pub(super) fn unwatch(&mut self) {
-        if let Some(Watch::At(_, link)) = self.watch.take()
-            && !link.is_closed()
-        {
-            link.send_own(&write::command(["UNWATCH"]));
-            link.give_back();
-        }
-    }
-
     /// Changes the database or the version of the protocol. Watched keys belong to a link with the former ones.
     pub(super) fn set_dialect(&mut self, database: u8, version: Version) {
         if (database, version) != (self.dialect.database, self.dialect.version) && self.watch.is_some() {
-            self.watch = Some(Watch::Failed);
+            self.watch = Some(Watch::Refused);
         }
         (self.dialect.database, self.dialect.version) = (database, version);
         self.set_tracking(self.tracking);

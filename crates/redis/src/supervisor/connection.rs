@@ -1,13 +1,16 @@
 //! The supervisor's connection to a server or a sentinel: one batch of commands at a time.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use ringway_backends::{CheckConnector, CheckOrder, CheckStream};
-use ringway_redis_core::{Address, Ask, AskFailure, Endpoint, Exchange, SILENCE_PROBLEM};
+use ringway_redis_core::{Address, Ask, AskFailure, Endpoint, Exchange, SILENCE_PROBLEM, is_wrong_password};
 use ringway_resp::reply::ReplyScanner;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
+
+use crate::service::Shared;
 
 /// Longest time to resolve a name, to connect, and for the replies.
 const REPLY_TIME_MAX: Duration = Duration::from_secs(2);
@@ -31,10 +34,41 @@ pub(super) struct Connection {
     pub(super) is_transfer: bool,
 }
 
+/// What a connection needs of its pool.
+#[derive(Clone)]
+pub(super) struct Dialer {
+    pub(super) connector: CheckConnector,
+    pub(super) shared: Arc<Shared>,
+}
+
 impl Connection {
-    /// Sends the commands, and returns their replies.
-    pub(super) async fn ask(&mut self, connector: &CheckConnector, ask: Ask) -> Result<Exchange, AskFailure> {
-        let endpoint = resolve(ask.address).await.or_else(|| self.endpoint.clone());
+    /// Sends the commands, and returns their replies. If they begin with a login that the server refuses, they are sent
+    /// again with the former passwords. Such commands are harmless, because a broken connection repeats them, too.
+    pub(super) async fn ask(&mut self, dialer: &Dialer, mut ask: Ask) -> Result<Exchange, AskFailure> {
+        let Dialer { connector, shared } = dialer;
+        let is_refused =
+            |exchange: &Exchange| exchange.replies.first().is_some_and(|it| is_wrong_password(it));
+        let refused = self.ask_once(connector, &ask).await?;
+        if !is_refused(&refused) {
+            return Ok(refused);
+        }
+        for hello in shared.other_logins(&ask.commands[0]) {
+            ask.commands[0] = hello;
+            let exchange = self.ask_once(connector, &ask).await?;
+            if !is_refused(&exchange) {
+                shared.refusing_server.send_replace(Some((
+                    ask.server,
+                    exchange.endpoint.address,
+                    shared.now(),
+                )));
+                return Ok(exchange);
+            }
+        }
+        Ok(refused)
+    }
+
+    async fn ask_once(&mut self, connector: &CheckConnector, ask: &Ask) -> Result<Exchange, AskFailure> {
+        let endpoint = resolve(ask.address.clone()).await.or_else(|| self.endpoint.clone());
         let endpoint = endpoint.ok_or("its name does not resolve")?;
         if self.endpoint.replace(endpoint.clone()).as_ref() != Some(&endpoint) {
             self.stream = None;
@@ -53,8 +87,12 @@ impl Connection {
         if ask.needs_same_connection {
             return Err("its connection has ended".to_owned());
         }
-        let order =
-            CheckOrder { id: ask.server, address: endpoint.address, host: endpoint.host.clone(), round: 0 };
+        let order = CheckOrder {
+            id: ask.server.clone(),
+            address: endpoint.address,
+            host: endpoint.host.clone(),
+            round: 0,
+        };
         let stream =
             timeout(REPLY_TIME_MAX, open(connector, &order)).await.map_err(|_| "it cannot be reached")??;
         self.input.clear();
@@ -75,8 +113,8 @@ impl Connection {
                 self.stream = Some(stream);
                 Ok(replies)
             }
-            // A server with too many clients says so, and closes the connection.
-            (Err(_), Some(first)) if first.starts_with(b"-ERR max number") => {
+            // A server closes the connection if it has too many clients, or gets a long command without a login.
+            (Err(_), Some(first)) if first.starts_with(b"-ERR max number") || is_wrong_password(first) => {
                 Ok(vec![first.clone(); commands.len()])
             }
             (Err(problem), _) => Err(problem),

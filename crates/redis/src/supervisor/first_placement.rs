@@ -3,7 +3,6 @@
 use ringway_backends::{Backend, RING_NAME_LABEL};
 use ringway_redis_core::place;
 use ringway_resp::keys::{KeyHash, KeyRules};
-use ringway_resp::write;
 use ringway_topology::{Algorithm, ClusterSettings, KeyHasher, NodeId, PartitionCount, ProxyRing};
 
 /// A key that a server holds.
@@ -24,20 +23,25 @@ pub(super) struct Candidate {
     pub(super) servers: Vec<Backend>,
 }
 
-/// Says which keys the configured settings would not find, and names settings that would. `None` if all are found.
+/// The server of each key under some settings.
+pub(super) struct Places {
+    candidate: Candidate,
+    owners: Vec<Option<usize>>,
+    hasher: KeyHasher,
+}
+
+/// Names settings that would find the keys of a sample better than the configured ones, in a clause after a semicolon.
+/// With `estimates`, another clause tells how many of all keys are misplaced.
 ///
 /// *Cost*: some tenths of a second if keys are misplaced.
-pub(super) fn describe_misplaced(configured: &Candidate, sample: &[SampledKey]) -> Option<String> {
+pub(super) fn describe_sample(configured: &Candidate, sample: &[SampledKey], estimates: bool) -> String {
     let misplaced = configured.misplaced(sample);
-    let SampledKey { server, database, key, .. } = misplaced.first()?;
-    let mut text = format!(
-        "{} of {} examined keys are on another server than their place, such as `{}` in database {database} of {server}",
-        misplaced.len(),
-        sample.len(),
-        write::echo(key).escape_debug()
-    );
-    let estimate = misplaced.iter().map(|key| key.weight).sum::<f64>().round();
-    if estimate > misplaced.len() as f64 {
+    let mut text = String::new();
+    if misplaced.is_empty() {
+        return text;
+    }
+    if estimates {
+        let estimate = misplaced.iter().map(|key| key.weight).sum::<f64>().round();
         text += &format!("; that is about {estimate} of all keys");
     }
     let counted = alternatives(configured, sample)
@@ -49,7 +53,7 @@ pub(super) fn describe_misplaced(configured: &Candidate, sample: &[SampledKey]) 
     {
         text += &format!("; with {name}, {count} would be");
     }
-    Some(text)
+    text
 }
 
 fn alternatives(configured: &Candidate, sample: &[SampledKey]) -> [(&'static str, Candidate); 3] {
@@ -76,15 +80,22 @@ fn alternatives(configured: &Candidate, sample: &[SampledKey]) -> [(&'static str
 
 impl Candidate {
     fn misplaced<'s>(&self, sample: &'s [SampledKey]) -> Vec<&'s SampledKey> {
-        let (owners, hasher) = (place(&self.settings, &self.servers), KeyHasher::new(&self.settings));
-        let is_placed = |SampledKey { server, database, key, .. }: &SampledKey| {
-            let partition = hasher.partition_of(self.rules.hash(&hasher, *database, key));
-            owners
-                .get(partition.0 as usize)
-                .copied()
-                .flatten()
-                .is_some_and(|at| self.servers[at].id == *server)
-        };
+        let places = Places::new(self.clone());
+        let is_placed = |it: &SampledKey| places.server_of(it.database, &it.key) == Some(&it.server);
         sample.iter().filter(|key| !is_placed(key)).collect()
+    }
+}
+
+impl Places {
+    /// *Cost*: one placement.
+    pub(super) fn new(candidate: Candidate) -> Self {
+        let owners = place(&candidate.settings, &candidate.servers);
+        Self { hasher: KeyHasher::new(&candidate.settings), owners, candidate }
+    }
+
+    pub(super) fn server_of(&self, database: u8, key: &[u8]) -> Option<&NodeId> {
+        let partition = self.hasher.partition_of(self.candidate.rules.hash(&self.hasher, database, key));
+        let position = (*self.owners.get(partition.0 as usize)?)?;
+        Some(&self.candidate.servers[position].id)
     }
 }

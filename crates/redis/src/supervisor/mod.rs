@@ -3,6 +3,7 @@
 mod connection;
 mod first_placement;
 mod sample;
+mod strays;
 mod survey;
 
 use std::collections::BTreeMap;
@@ -19,8 +20,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep_until;
 
-use self::connection::Connection;
-pub use self::survey::{Survey, survey};
+use self::connection::{Connection, Dialer};
+pub use self::survey::{StrayKeys, Survey, survey};
 use crate::service::Shared;
 
 /// A channel that the supervisor has not used for this long is closed.
@@ -51,7 +52,7 @@ pub(crate) struct Driver {
     shared: Arc<Shared>,
     settings: Settings,
     supervisor: Supervisor,
-    connector: CheckConnector,
+    dialer: Dialer,
     /// The channels without an open question, and when each was last used.
     idle: BTreeMap<Channel, (Connection, Duration)>,
     /// The channels of transfers that have an open question.
@@ -79,7 +80,8 @@ impl Driver {
         let seed = getrandom::u64().expect("the system has random numbers");
         let supervisor = Supervisor::new(settings.clone(), seed);
         let (idle, transfers, tasks, commits, observations) = Default::default();
-        Self { shared, settings, supervisor, connector, idle, transfers, tasks, commits, observations }
+        let dialer = Dialer { connector, shared: Arc::clone(&shared) };
+        Self { shared, settings, supervisor, dialer, idle, transfers, tasks, commits, observations }
     }
 
     /// Runs until all senders of `orders` are gone.
@@ -189,14 +191,14 @@ impl Driver {
     }
 
     fn carry_out(&mut self, output: Output) {
-        let connector = self.connector.clone();
+        let dialer = self.dialer.clone();
         match output {
             Output::Ask(ask) => {
                 let (channel, (mut connection, _)) =
                     (ask.channel, self.idle.remove(&ask.channel).unwrap_or_default());
                 let is_transfer = ask.is_transfer;
                 let task = self.tasks.spawn(async move {
-                    let result = connection.ask(&connector, ask).await;
+                    let result = connection.ask(&dialer, ask).await;
                     Done::Asked(channel, connection, result)
                 });
                 self.transfers.extend(is_transfer.then_some((channel, task)));
@@ -208,13 +210,14 @@ impl Driver {
             Output::CheckKeys(check) => {
                 let settings = self.settings.clone();
                 self.tasks.spawn(async move {
-                    Done::Checked(sample::check_keys(check, &settings, &connector).await)
+                    let examination = strays::examine(check, &settings, &dialer).await;
+                    Done::Checked(examination.map(|examination| examination.misplaced))
                 });
             }
             Output::Preview(mut preview) => {
                 let settings = self.settings.clone();
                 self.tasks.spawn(async move {
-                    preview.obstacle = sample::preview(&mut preview, &settings, &connector).await.err();
+                    preview.obstacle = sample::preview(&mut preview, &settings, &dialer).await.err();
                     Done::Previewed(preview)
                 });
             }

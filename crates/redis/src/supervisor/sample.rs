@@ -1,22 +1,20 @@
-//! Reads samples of the stored keys: to compare them with a placement, and for the preview of a move.
+//! Reads the stored keys of a server, and samples of them for the preview of a move.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ringway_backends::CheckConnector;
-use ringway_redis_core::{Address, Ask, KeyCheck, KeyCounts, Preview, Settings, hello, record};
+use ringway_redis_core::{Address, Ask, KeyCounts, Preview, Settings, hello, record};
 use ringway_resp::reply::Reply;
 use ringway_resp::{Version, write};
 use tokio::time::Instant;
 
-use super::connection::Connection;
-use super::first_placement::{Candidate, SampledKey, describe_misplaced};
+use super::connection::{Connection, Dialer};
 
-/// Number of keys of each database that a check examines, and that one command reads or measures.
-const SAMPLE_KEYS: usize = 1_000;
+/// Number of keys in the sample of a database, and that one command reads or measures.
+pub(super) const SAMPLE_KEYS: usize = 1_000;
 /// The most commands to find the keys of one sample.
 const SAMPLE_SCANS_MAX: usize = 20;
-/// A preview looks for large keys, so its samples are larger. After the time, they are as small as those of a check.
+/// A preview looks for large keys, so its samples are larger. After the time, they have the usual size.
 const PREVIEW_KEYS: usize = 10_000;
 const PREVIEW_TIME: Duration = Duration::from_secs(1);
 /// Returns the dump of the record, or else of a string that it deletes again. A script that has deleted may go on writing
@@ -26,41 +24,16 @@ const DUMP_SCRIPT: &str = "local dump = redis.call('DUMP', KEYS[2]) if dump then
     redis.call('DEL', KEYS[1]) return dump";
 const TRIAL_KEY: &str = "ringway:trial";
 
-/// Describes the keys of a sample that a placement would not find, if there are any.
-pub(super) async fn check_keys(
-    KeyCheck { placement, rules, members, servers }: KeyCheck,
-    settings: &Settings,
-    connector: &CheckConnector,
-) -> Result<Option<String>, String> {
-    let mut sample = Vec::new();
-    for server in &servers {
-        let mut scanner = Scanner { server, settings, connector, connection: Connection::default() };
-        for (&database, &count) in &server.keys {
-            let keys = scanner.scan(database, SAMPLE_KEYS).await?;
-            let weight = count as f64 / keys.len() as f64;
-            sample.extend(keys.into_iter().map(|key| SampledKey {
-                server: server.id.clone(),
-                database,
-                key,
-                weight,
-            }));
-        }
-    }
-    let placement = Candidate { settings: placement, rules, servers: members };
-    let search = tokio::task::spawn_blocking(move || describe_misplaced(&placement, &sample));
-    search.await.map_err(|error| error.to_string())
-}
-
 /// Fills a preview with samples, and lets each target try a value of its sources. The error says why keys cannot move.
 pub(super) async fn preview(
     preview: &mut Preview,
     settings: &Settings,
-    connector: &CheckConnector,
+    dialer: &Dialer,
 ) -> Result<(), String> {
     let (servers, began) = (preview.servers.clone(), Instant::now());
     let mut scanners = BTreeMap::new();
     for server in &servers {
-        let mut scanner = Scanner { server, settings, connector, connection: Connection::default() };
+        let mut scanner = Scanner::new(server, settings, dialer);
         for (&database, &count) in &server.keys {
             let wanted = if began.elapsed() < PREVIEW_TIME { PREVIEW_KEYS } else { SAMPLE_KEYS };
             let keys = scanner.scan(database, wanted).await?;
@@ -88,33 +61,67 @@ pub(super) async fn preview(
     Ok(())
 }
 
-struct Scanner<'a> {
+pub(super) struct Scanner<'a> {
     server: &'a KeyCounts,
     settings: &'a Settings,
-    connector: &'a CheckConnector,
+    dialer: &'a Dialer,
     connection: Connection,
 }
 
-impl Scanner<'_> {
+/// Some keys of a database.
+pub(super) struct Page {
+    pub(super) keys: Vec<Vec<u8>>,
+    /// `None` on the last page.
+    pub(super) next_cursor: Option<String>,
+}
+
+impl<'a> Scanner<'a> {
+    pub(super) fn new(server: &'a KeyCounts, settings: &'a Settings, dialer: &'a Dialer) -> Self {
+        Self { server, settings, dialer, connection: Connection::default() }
+    }
+
     /// About `wanted` keys of a database, or all.
     async fn scan(&mut self, database: u8, wanted: usize) -> Result<Vec<Vec<u8>>, String> {
-        let (mut cursor, mut keys) = ("0".to_owned(), Vec::new());
+        let mut cursor = "0".to_owned();
+        let mut keys = Vec::new();
         for _ in 0..SAMPLE_SCANS_MAX {
-            let page = self
-                .call(database, write::command(["SCAN", &cursor, "COUNT", &SAMPLE_KEYS.to_string()]))
-                .await;
-            let page = page.map_err(|problem| self.unreadable(&problem))?;
-            let mut items = Reply(&page).items();
-            cursor = write::echo(items.next().and_then(Reply::text).unwrap_or(b"0"));
-            let names = items.flat_map(Reply::items).filter_map(Reply::text);
-            keys.extend(
-                names.filter(|key| (database, *key) != (0, record::KEY.as_bytes())).map(<[u8]>::to_vec),
-            );
-            if cursor == "0" || keys.len() >= wanted {
-                break;
+            let page = self.page(database, &cursor).await?;
+            keys.extend(page.keys);
+            match page.next_cursor {
+                Some(next) if keys.len() < wanted => cursor = next,
+                _ => break,
             }
         }
         Ok(keys)
+    }
+
+    /// The keys at a cursor, without the record. The first cursor is `0`.
+    pub(super) async fn page(&mut self, database: u8, cursor: &str) -> Result<Page, String> {
+        let scan = write::command(["SCAN", cursor, "COUNT", &SAMPLE_KEYS.to_string()]);
+        let reply = self.call(database, scan).await.map_err(|problem| self.unreadable(&problem))?;
+        let mut items = Reply(&reply).items();
+        let next_cursor = items.next().and_then(Reply::text).map(write::echo).filter(|cursor| cursor != "0");
+        let names = items.flat_map(Reply::items).filter_map(Reply::text);
+        let keys =
+            names.filter(|key| (database, *key) != (0, record::KEY.as_bytes())).map(<[u8]>::to_vec).collect();
+        Ok(Page { keys, next_cursor })
+    }
+
+    /// Opens the connection for [`Self::transfer`].
+    pub(super) async fn log_in(&mut self) -> Result<(), String> {
+        self.ask(0, Vec::new()).await.map(drop)
+    }
+
+    /// Sends commands that may carry values, on the connection of the last replies.
+    pub(super) async fn transfer(&mut self, commands: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, String> {
+        let ask = Ask { needs_same_connection: true, is_transfer: true, ..self.question(commands) };
+        Ok(self.connection.ask(self.dialer, ask).await?.replies)
+    }
+
+    fn question(&self, commands: Vec<Vec<u8>>) -> Ask {
+        let server = self.server.id.clone();
+        let address = Address::Resolved(self.server.endpoint.clone());
+        Ask { channel: 0, server, address, commands, needs_same_connection: false, is_transfer: false }
     }
 
     /// The keys with their memory. That is 0 if the server does not tell.
@@ -139,10 +146,8 @@ impl Scanner<'_> {
         let select = write::command(["SELECT", &database.to_string()]);
         let commands =
             [hello(Version::Resp2, self.settings.login.as_ref()), select].into_iter().chain(own).collect();
-        let (server, address) = (self.server.id.clone(), Address::Resolved(self.server.endpoint.clone()));
-        let ask =
-            Ask { channel: 0, server, address, commands, needs_same_connection: false, is_transfer: false };
-        let mut replies = self.connection.ask(self.connector, ask).await?.replies;
+        let ask = self.question(commands);
+        let mut replies = self.connection.ask(self.dialer, ask).await?.replies;
         refuse_error(&replies[1]).map(|()| replies.split_off(2))
     }
 

@@ -1,5 +1,6 @@
-//! One look at the servers of a pool that changes nothing, for `ringway check --servers`.
+//! One look at the servers of a pool, for `ringway check --servers`. Only with `--move` does it change anything.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ringway_backends::{CheckConnector, Observation};
@@ -7,7 +8,8 @@ use ringway_reason::finding::{Code, Finding, Subject};
 use ringway_redis_core::{Input, KeyCheck};
 use ringway_topology::ClusterSettings;
 
-use super::{Driver, sample};
+use super::Driver;
+use super::strays::{self, Examination, Stray};
 use crate::options::RedisOptions;
 use crate::service::Shared;
 
@@ -20,6 +22,15 @@ pub struct Survey {
     pub problems: Vec<Finding>,
 }
 
+/// What becomes of keys that are on another server than their place.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StrayKeys {
+    /// They are counted. The text is the command that would move them.
+    Report(String),
+    /// They are moved to their places.
+    Move,
+}
+
 /// Asks the servers of a list what they hold, and whether these settings find their keys.
 pub async fn survey(
     pool: &str,
@@ -27,6 +38,7 @@ pub async fn survey(
     settings: ClusterSettings,
     connector: CheckConnector,
     list: Observation,
+    stray_keys: &StrayKeys,
 ) -> Survey {
     let mut driver = Driver::new(Arc::new(Shared::new(pool, options)), settings, connector, true);
     driver.handle(Input::List(list));
@@ -44,51 +56,117 @@ pub async fn survey(
         driver.tick();
     };
     let mut survey = Survey { findings: found.servers, problems: driver.shared.findings.borrow().clone() };
-    if let Some(check) =
-        found.check.filter(|_| !driver.settings.is_cluster && survey.problems.iter().all(Finding::is_warning))
-    {
-        match check_keys(&driver, check, found.version, found.sweep_digest).await {
-            Ok(finding) => survey.findings.push(finding),
-            Err(problem) => survey.problems.push(*problem),
+    let is_usable = survey.problems.iter().all(Finding::is_warning) && !driver.settings.is_cluster;
+    let result = match found.check {
+        Some(check) if is_usable => {
+            let keys = StoredKeys {
+                driver: &driver,
+                check,
+                version: found.version,
+                sweep_digest: found.sweep_digest,
+            };
+            keys.examine(stray_keys).await
         }
+        None if *stray_keys == StrayKeys::Move => {
+            let remedy = "wait for the end of the move, or take it back";
+            Err(Finding::problem(
+                Code::KeysMoving,
+                Subject::Pool,
+                "`--move` does nothing while keys are moving",
+                remedy,
+            )
+            .into())
+        }
+        _ => return survey,
+    };
+    match result {
+        Ok(finding) => survey.findings.push(finding),
+        Err(problem) => survey.problems.push(*problem),
     }
     survey
 }
 
-/// Compares a sample of the keys with the placement that would be in force.
-async fn check_keys(
-    driver: &Driver,
+/// The keys of the servers, and the placement that would be in force.
+struct StoredKeys<'a> {
+    driver: &'a Driver,
     check: KeyCheck,
+    /// The version of the record.
     version: Option<u64>,
     sweep_digest: Option<String>,
-) -> Result<String, Box<Finding>> {
-    let is_first_placement = version.is_none() && !driver.settings.is_cache;
-    Err(Box::new(match sample::check_keys(check, &driver.settings, &driver.connector).await {
-        Ok(None) => {
-            let record = match version {
+}
+
+impl StoredKeys<'_> {
+    async fn examine(&self, stray_keys: &StrayKeys) -> Result<String, Box<Finding>> {
+        let Driver { settings, dialer, .. } = self.driver;
+        let examination = strays::examine(self.check.clone(), settings, dialer).await;
+        let Examination { misplaced, strays } = examination.map_err(|problem| {
+            Finding::problem(Code::NotPlaced, Subject::Pool, problem, "let the proxy's user send `SCAN`")
+        })?;
+        let Some(misplaced) = misplaced else {
+            let record = match self.version {
                 Some(version) => format!("; the servers have version {version} of the record"),
-                None if is_first_placement => "; the first proxy will write the record".to_owned(),
-                None => String::new(),
+                None if settings.is_cache => String::new(),
+                None => "; the first proxy will write the record".to_owned(),
             };
             return Ok(format!("every examined key is at its place{record}"));
+        };
+        // A cache would serve outdated values, and a server outside the layout may have the keys of another application.
+        let is_at_member = |stray: &Stray| self.check.members.iter().any(|member| member.id == stray.server);
+        let movable = strays.filter(|strays| !settings.is_cache && strays.iter().all(is_at_member));
+        Err(Box::new(match (stray_keys, movable) {
+            (StrayKeys::Move, Some(strays)) => return self.bring_home(&strays).await,
+            (StrayKeys::Move, None) => {
+                let remedy = "`--move` moves only a few keys between the servers of the layout, and none of a cache; \
+                              correct the placement, or see docs/guide/redis-moves.md";
+                Finding::problem(Code::MisplacedKeys, Subject::Pool, misplaced, remedy)
+            }
+            (StrayKeys::Report(command), movable) => {
+                self.report(misplaced, movable.map(|_| command.as_str()))
+            }
+        }))
+    }
+
+    fn report(&self, misplaced: String, move_command: Option<&str>) -> Finding {
+        if self.version.is_none() && !self.driver.settings.is_cache {
+            let step = move_command.map_or_else(
+                || "move them as `ringway status` says".to_owned(),
+                |command| format!("stop the former proxy, and move them to their places by `{command}`"),
+            );
+            let remedy = format!(
+                "set the placement that has put them there, or {step}; until then a proxy serves no key"
+            );
+            return Finding::problem(Code::MisplacedKeys, Subject::Pool, misplaced, remedy);
         }
-        Ok(Some(misplaced)) if is_first_placement => {
-            let remedy = "set the placement that has put them there, or move them as `ringway status` says; until then a proxy serves no key";
-            Finding::problem(Code::MisplacedKeys, Subject::Pool, misplaced, remedy)
+        let mut remedy =
+            "clients do not find these keys; a script, a commit or a client past the proxy has left them there".to_owned();
+        if let Some(command) = move_command {
+            remedy += &format!(
+                "; if they are current and no script uses them, `{command}` moves them to their places"
+            );
         }
-        Ok(Some(misplaced)) => {
-            let remedy = "clients do not find these keys; a script, a commit or a client past the proxy has left them there";
-            let sweep = sweep_digest
-                .map(|digest| format!("; if no script uses them, `ringway commit {digest}` deletes them"));
-            Finding::warning(
-                Code::MisplacedKeys,
-                Subject::Pool,
-                misplaced,
-                format!("{remedy}{}", sweep.unwrap_or_default()),
-            )
+        if let Some(digest) = &self.sweep_digest {
+            remedy += &format!("; if no script uses them, `ringway commit {digest}` deletes them");
         }
-        Err(problem) => {
-            Finding::problem(Code::NotPlaced, Subject::Pool, problem, "let the proxy's user send `SCAN`")
-        }
-    }))
+        Finding::warning(Code::MisplacedKeys, Subject::Pool, misplaced, remedy)
+    }
+
+    async fn bring_home(&self, strays: &BTreeSet<Stray>) -> Result<String, Box<Finding>> {
+        let Driver { settings, dialer, .. } = self.driver;
+        let problem =
+            |fault, remedy| Box::new(Finding::problem(Code::MisplacedKeys, Subject::Pool, fault, remedy));
+        let conflicts =
+            strays::bring_home(strays.iter(), &self.check.servers, self.version, settings, dialer).await;
+        let conflicts = conflicts
+            .map_err(|fault| problem(fault, "no key is lost; remove the cause, and run the command again"))?;
+        let moved = format!("{} keys have moved to their places", strays.len() - conflicts.len());
+        let Some(first) = conflicts.first() else { return Ok(moved) };
+        let fault = format!(
+            "{moved}, and the places of {} have another value, such as that of {first}",
+            conflicts.len()
+        );
+        Err(problem(
+            fault,
+            "both values are kept; delete the wrong one at its server, and run the command again",
+        ))
+    }
 }

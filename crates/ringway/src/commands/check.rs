@@ -1,12 +1,15 @@
 //! `ringway check`: every problem of every configuration file, with its line. With `--servers` also what the servers of
 //! Redis hold.
 
+use std::path::Path;
 use std::process::ExitCode;
 
 use ringway_config::{Config, Problem};
+use ringway_redis::StrayKeys;
 use serde::Serialize;
 
 use crate::cli::CheckArgs;
+use crate::commands::init::quoted;
 use crate::commands::{print, print_json, runtime};
 use crate::exit::{self, Failure};
 use crate::process::redis;
@@ -69,7 +72,7 @@ pub(crate) fn run(args: &CheckArgs) -> Result<ExitCode, Failure> {
         };
         usable &= result.is_ok();
         let pools = match config.filter(|_| args.servers) {
-            Some(config) => runtime()?.block_on(ask_servers(&config)),
+            Some(config) => runtime()?.block_on(ask_servers(&config, &stray_keys(args, file))),
             None => Vec::new(),
         };
         are_servers_usable &= pools.iter().all(|pool| pool.problems.is_empty());
@@ -115,11 +118,20 @@ pub(crate) fn run(args: &CheckArgs) -> Result<ExitCode, Failure> {
     })
 }
 
-async fn ask_servers(config: &Config) -> Vec<PoolReport> {
+fn stray_keys(args: &CheckArgs, file: &Path) -> StrayKeys {
+    match args.moves_keys {
+        true => StrayKeys::Move,
+        false => {
+            StrayKeys::Report(format!("ringway check --servers --move {}", quoted(&file.to_string_lossy())))
+        }
+    }
+}
+
+async fn ask_servers(config: &Config, stray_keys: &StrayKeys) -> Vec<PoolReport> {
     let Config::Proxy(proxy) = config else { return Vec::new() };
     let mut reports = Vec::new();
     for (name, pool) in &proxy.pools {
-        let Some(survey) = redis::survey(name, pool).await else { continue };
+        let Some(survey) = redis::survey(name, pool, stray_keys).await else { continue };
         let texts = |are_warnings| {
             let chosen = survey.problems.iter().filter(|problem| problem.is_warning() == are_warnings);
             chosen.map(ToString::to_string).collect()

@@ -79,7 +79,13 @@ pub(crate) async fn commit(args: &CommitArgs) -> Result<ExitCode, Failure> {
         return commit_plan(&mut admin, &args.digest, args.wait, args.admin.json).await;
     }
     let hold_max_ms = args.hold_max.map(|time| time.as_millis() as u64);
-    let body = serde_json::json!({ "hold_max_ms": hold_max_ms, "allow_eviction": args.allow_eviction });
+    let mut body = serde_json::json!({ "hold_max_ms": hold_max_ms, "allow_eviction": args.allow_eviction });
+    // A proxy of commit 1261036a refuses these fields.
+    for (field, is_set) in [("allow_scripts", args.allow_scripts), ("delete_hidden", args.delete_hidden)] {
+        if is_set {
+            body[field] = true.into();
+        }
+    }
     let view: CommitView =
         admin.change(&format!("/v1/plans/{}/move", args.digest), body.to_string(), TIMEOUT).await?;
     if args.wait {

@@ -3,13 +3,11 @@
 //! Files are read by their paths and compared by their contents. Change notices and modification times miss swapped
 //! links and shared volumes. Each reading has its own thread, so a disk that hangs delays nothing else.
 
-mod renewal;
-
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use ringway_admin::{AdminSources, CertificateDates};
 use ringway_proxy::TlsRenewer;
@@ -18,11 +16,8 @@ use ringway_proxy::tls::{ClientAuth, ClientAuthNotice, ClientAuthOptions, Loaded
 use ringway_reason::finding::{Code, Finding, Subject};
 use serde::{Deserialize, Serialize};
 
-use self::renewal::Renewal;
 use super::reload_counts::ReloadCounts;
-
-/// Time between two rounds of readings.
-const READ_INTERVAL: Duration = Duration::from_secs(10);
+use super::renewal::{READ_INTERVAL, Renewal};
 
 const EXPIRY: &[Metric<Vec<CertificateDates>>] = &[Metric::gauge(
     "tls_certificate_expiry_timestamp_seconds",

@@ -25,6 +25,7 @@ use super::certificates::Certificates;
 use super::check_tls::{self, DataPlane};
 use super::cluster::{FollowedCluster, RouterIdentity, start_router};
 use super::control_metrics::{self, ObservedList};
+use super::passwords::PasswordFiles;
 use super::pools::{PoolContext, Pools, first_lists_read, names_for_http};
 use super::redis::RedisPools;
 use super::reload::{ConfigFile, ReloadableParts, Reloader};
@@ -52,6 +53,7 @@ pub(crate) struct RunningProxy {
     restart_drain_time: Duration,
     proxy: Proxy,
     pub(super) certificates: Arc<Certificates>,
+    passwords: Arc<PasswordFiles>,
     cluster: FollowedCluster,
     /// The proxy's member in a group of companions.
     group: Option<Member>,
@@ -198,6 +200,7 @@ pub(crate) async fn start(
     redis.set_addresses(&proxy);
     let reloader = proxy.reloader();
     let certificates = Certificates::follow(proxy.tls_renewer(), &metrics)?;
+    let passwords = PasswordFiles::follow(redis.clone(), &metrics)?;
     // Nothing else sets it.
     let _ = data_plane.set(reloader.clone());
     let routing = reloader.clone();
@@ -223,6 +226,7 @@ pub(crate) async fn start(
     sources.old_processes = Arc::new(move || old_processes.views());
     (sources.demo, sources.unserved) = (demo, unserved);
     certificates.show_in(&mut sources);
+    passwords.show_in(&mut sources);
     let exporter = Arc::clone(&spans);
     sources.tracing_finding = Arc::new(move || exporter.finding());
     sources.hosts = admin_hosts;
@@ -238,6 +242,7 @@ pub(crate) async fn start(
         restart_drain_time,
         proxy,
         certificates,
+        passwords,
         cluster,
         group,
         tables: followed_tables,
@@ -385,6 +390,7 @@ impl RunningProcess for RunningProxy {
     fn reopen_files(&self) {
         self.proxy.reopen_access_log();
         self.certificates.reload();
+        self.passwords.reload();
     }
 
     fn replaceable(&self) -> Option<&RunningProxy> {

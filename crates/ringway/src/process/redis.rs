@@ -10,7 +10,7 @@ use ringway_config::PoolSettings;
 use ringway_proxy::edge::{EdgeOptions, EdgeWorker, Listener, ListenerOptions};
 use ringway_proxy::metrics::{Metrics, RegisterError};
 use ringway_proxy::{Proxy, Router};
-use ringway_redis::{RedisOptions, Service, Survey, WorkerParts};
+use ringway_redis::{RedisOptions, Service, StrayKeys, Survey, WorkerParts};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -21,8 +21,8 @@ use super::check_tls::{self, DataPlane};
 #[derive(Clone, Default)]
 pub(crate) struct RedisPools(BTreeMap<String, (Service, PoolSettings)>);
 
-/// Reads the list of a pool once, and looks at its servers without changing them. `None` if they are not Redis.
-pub(crate) async fn survey(name: &str, pool: &PoolSettings) -> Option<Survey> {
+/// Reads the list of a pool once, and looks at its servers. `None` if they are not Redis.
+pub(crate) async fn survey(name: &str, pool: &PoolSettings, stray_keys: &StrayKeys) -> Option<Survey> {
     const LIST_TIME_MAX: Duration = Duration::from_secs(10);
 
     let redis = pool.redis.clone()?;
@@ -47,7 +47,7 @@ pub(crate) async fn survey(name: &str, pool: &PoolSettings) -> Option<Survey> {
         .ok()
         .flatten()
         .unwrap_or_else(|| Observation::Failed("its source does not respond".to_owned()));
-    Some(ringway_redis::survey(name, redis, pool.cluster.clone(), connector, list).await)
+    Some(ringway_redis::survey(name, redis, pool.cluster.clone(), connector, list, stray_keys).await)
 }
 
 impl RedisPools {
@@ -63,6 +63,10 @@ impl RedisPools {
 
     pub(crate) fn get(&self, pool: &str) -> Option<&Service> {
         self.0.get(pool).map(|(service, _)| service)
+    }
+
+    pub(super) fn services(&self) -> impl Iterator<Item = (&String, &Service)> {
+        self.0.iter().map(|(name, (service, _))| (name, service))
     }
 
     /// Lets the health checks of a pool fail for servers that get no commands. Their addresses may be another pool's.

@@ -15,6 +15,7 @@ use super::model::Effect;
 use super::moves::OTHER_DATABASE;
 use super::old_proxy::OLD_WRITE;
 use super::proxy::{ASK_TIME_MAX, HOLD_TIME, REPLY_TIME_MAX, owner, shard_of};
+use super::transactions::WATCHED_KEYS;
 use super::world::{BACKUP_HOST, CONVERGENCE_MAX, FAULTS_END, TEST_PROXY, World};
 
 /// A proxy has this long to follow what it can know.
@@ -37,6 +38,9 @@ texts! {
         Caches = "8: no cache stays stale",
         ReplicaReads = "9: no read from a replica is more than 2 s old",
         Moves = "10: without a fault, a move ends, and no command gets an error that the reference does not name",
+        Watch = "11: a transaction runs only under its WATCH, and gets nil only if its key has changed or moved",
+        Misses = "12: with `when_down: miss`, reads of a server that is down are prompt misses, and writes fail at once",
+        HiddenKeys = "13: a move deletes no hidden key that the operator has not given up",
     }
 }
 
@@ -75,7 +79,7 @@ pub(super) struct Audit {
 pub(super) struct Command {
     pub(super) kind: Kind,
     pub(super) key: Rc<str>,
-    proxy: usize,
+    pub(super) proxy: usize,
     shard: usize,
     client: Rc<Presence>,
     pub(super) at: Duration,
@@ -117,6 +121,11 @@ impl Command {
             is_replicated: false,
             result: None,
         }
+    }
+
+    /// Whether a client waits for the reply of one server.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.result.is_none() && self.kind != Kind::Wait && self.client.left_at.get().is_none()
     }
 
     pub(super) fn is_acknowledged_write(&self) -> bool {
@@ -218,6 +227,13 @@ impl World {
             }
             Effect::LargeKeyRead(key) => self.audit_large_copy(key),
             Effect::Blocked { key, length, has_id } => self.note_blocked_read(&key, length, has_id),
+            Effect::Deleted(key) => self.audit_hidden_key(host, &key),
+            Effect::PushedWithoutWatch(key) => {
+                let is_watched = WATCHED_KEYS.iter().any(|watched| watched.as_bytes() == key);
+                self.check(!is_watched, Invariant::Watch, || {
+                    format!("host {host} executes a transaction without its WATCH")
+                });
+            }
             Effect::BatchWritten => self.audit_clean_up(host),
             Effect::Set(_) | Effect::Killed(_) => {}
         }
@@ -396,7 +412,10 @@ impl World {
                 format!("#{number} gets NOSCRIPT for a known script")
             });
         }
-        let undisturbed_since = self.proxies[proxy].running_since.max(self.operator.busy_at);
+        // The operator notices a commit only in the next tick.
+        let is_held = self.proxies[proxy].facts.as_ref().is_some_and(|facts| facts.held_since.is_some());
+        let busy_at = if is_held { self.now } else { self.operator.busy_at };
+        let undisturbed_since = self.proxies[proxy].running_since.max(busy_at);
         let (state, is_quick) = (&self.shards[shard], self.now < at + GRACE);
         let fenced_at = state.calm_since + if self.can_kill() { Duration::ZERO } else { BLIND_FENCES_TIME };
         let is_healthy = state.faults == 0 && at > fenced_at.max(undisturbed_since) + RECOVERY_TIME;
@@ -468,6 +487,7 @@ impl World {
     /// No finding blames a healthy server. After the faults, the run ends when all has been well for a while.
     pub(super) fn audit_rest(&mut self) {
         self.audit_waiting();
+        self.audit_prompt_misses();
         let is_calm = |shard: usize| {
             self.shards[shard].faults == 0 && self.now > self.shards[shard].calm_since + RECOVERY_TIME
         };

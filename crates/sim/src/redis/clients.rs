@@ -17,7 +17,8 @@ use super::model::{LYING_SCRIPT, PUSH_SCRIPT, READ_SCRIPT, digest_of};
 use super::moves::{OTHER_DATABASE, database_of, uses_other_database};
 use super::proxy::{name, shard_of};
 use super::readers::{CACHING_CLIENT, REPLICA_CLIENT};
-use super::workers::{BLOCKING_CLIENT, WATCHING_CLIENT};
+use super::transactions::WATCHING_CLIENT;
+use super::workers::BLOCKING_CLIENT;
 use super::world::{Event, FAULTS_BEGIN, TEST_PROXY, World};
 
 const CLIENTS_PER_PROXY: usize = 2;
@@ -68,7 +69,7 @@ pub(super) struct Presence {
 pub(super) struct Ticket {
     client: usize,
     pub(super) presence: Rc<Presence>,
-    number: usize,
+    pub(super) number: usize,
 }
 
 #[derive(Debug)]
@@ -227,12 +228,12 @@ impl World {
             Delivery::Failed(failure) => format!("#{} fails: {failure:?}", ticket.number),
         });
         self.digest.mix(self.now.as_nanos() as u64 ^ ticket.number as u64);
-        if matches!(ticket.client, WATCHING_CLIENT | BLOCKING_CLIENT) {
-            return self.deliver_to_worker(
-                (ticket.presence.id as usize, ticket.client),
-                ticket.number,
-                &delivery,
-            );
+        match ticket.client {
+            WATCHING_CLIENT => {
+                return self.deliver_to_transaction(ticket.presence.id as usize, ticket.number, &delivery);
+            }
+            BLOCKING_CLIENT => return self.deliver_to_worker(ticket.presence.id as usize, &delivery),
+            _ => {}
         }
         let is_wait = self.audit.commands[ticket.number].kind == Kind::Wait;
         if self.audit.commands[ticket.number].kind == Kind::Delete {

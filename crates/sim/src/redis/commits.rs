@@ -6,7 +6,7 @@ use std::time::Duration;
 use ringway_reason::finding::{Code, Subject};
 
 use super::audit::Invariant;
-use super::decisions::{CommitError, Input, MoveOptions};
+use super::decisions::{CommitError, Input};
 use super::moves::Scheme;
 use super::proxy::shard_of;
 use super::world::{FAULTS_END, SERVERS, TEST_PROXY, World};
@@ -118,7 +118,7 @@ impl World {
         self.operator.open.insert(number, (proxy, code));
         self.operator.busy_at = self.now;
         let is_move = self.moves.is_some() && code == Code::ChangePending && proxy < TEST_PROXY;
-        let options = MoveOptions { hold_max: None, allows_eviction: self.has_caches() };
+        let options = self.move_options();
         self.pressure.note_order();
         self.tell(
             proxy,

@@ -8,6 +8,9 @@ mod audit;
 mod clients;
 mod commits;
 mod faults;
+#[cfg(test)]
+mod homecoming;
+mod misses;
 pub mod model;
 mod moves;
 #[cfg(test)]
@@ -17,6 +20,7 @@ mod old_proxy;
 mod pressure;
 mod proxy;
 mod readers;
+mod transactions;
 mod workers;
 mod world;
 

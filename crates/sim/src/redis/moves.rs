@@ -12,7 +12,7 @@ use super::audit::{Invariant, number_in};
 use super::clients::Delivery;
 use super::decisions::link::Failure;
 use super::decisions::record::Summary;
-use super::decisions::{Ask, Backend, Input, place};
+use super::decisions::{Ask, Backend, Input, MoveOptions, place};
 use super::model::Data;
 use super::proxy::{Proxy, name};
 use super::world::{FAULTS_END, SERVERS, TEST_PROXY, World, address};
@@ -22,6 +22,7 @@ use crate::rng::Rng;
 pub(super) const OTHER_DATABASE: char = 'd';
 /// The number of keys that the servers have at the start. The last ones are in the other database.
 const STORED_KEYS: usize = 60;
+const HIDDEN_PREFIX: &str = "gone";
 pub(super) const LOSS_IN_CLEAN_UP: &str = "loses its copies in the clean-up";
 pub(super) const LOSS_OF_LAST_WRITES: &str = "loses its last writes";
 /// After these faults, a server may lack any key, or have an old value.
@@ -47,6 +48,9 @@ pub(super) struct Moves {
     /// The connections of movers break often.
     resets_movers: bool,
     has_had_disaster: bool,
+    /// The operator adds `--delete-hidden`. In some runs, only a move that has paused itself leads to that.
+    pub(super) deletes_hidden_keys: bool,
+    has_swept: bool,
     /// A move that is taken back leaves its copies at a target that is away.
     was_turned: bool,
     /// The stored keys that a client has tried to delete, and whether that is certainly done, or not.
@@ -72,6 +76,8 @@ impl Moves {
             trouble,
             resets_movers: seed % 8 == 4,
             has_had_disaster: false,
+            deletes_hidden_keys: seed % 5 != 3,
+            has_swept: false,
             was_turned: false,
             deletions: BTreeMap::new(),
             former: Default::default(),
@@ -142,7 +148,7 @@ fn stored_key(number: usize) -> String {
 
 /// A key that was deleted before the run. Only servers that do not own it have an old value.
 fn deleted_key(number: usize) -> String {
-    format!("gone{number}")
+    format!("{HIDDEN_PREFIX}{number}")
 }
 
 impl World {
@@ -173,6 +179,7 @@ impl World {
             3 => {
                 let Some(digest) = self.proxies[proxy].sweep_digest() else { return false };
                 self.count("hidden keys deleted");
+                self.moves.iter_mut().for_each(|moves| moves.has_swept = true);
                 self.order(proxy, Code::MisplacedKeys, |number| Input::Commit(number, digest));
                 return true;
             }
@@ -268,6 +275,15 @@ impl World {
     }
 
     pub(super) fn resume_move(&mut self, proxy: usize) {
+        let findings = &self.proxies[proxy].findings;
+        let of_hidden_keys =
+            findings.iter().find(|it| it.code == Code::MoveStalled && it.fault.contains("hidden keys"));
+        if let Some(digest) = of_hidden_keys.and_then(|finding| finding.digest.clone()) {
+            self.count("hidden keys given up");
+            self.moves.iter_mut().for_each(|moves| moves.deletes_hidden_keys = true);
+            let number = self.new_id();
+            return self.tell(proxy, Input::MoveWith(number, digest, self.move_options()));
+        }
         let finds = |code| self.proxies[proxy].findings.iter().any(|finding| finding.code == code);
         let has_given_up =
             self.proxies[proxy].findings.iter().any(|it| it.code == Code::MoveStalled && it.digest.is_some());
@@ -279,6 +295,23 @@ impl World {
             let number = self.new_id();
             self.tell(proxy, Input::Pause(number, false));
         }
+    }
+
+    pub(super) fn move_options(&self) -> MoveOptions {
+        let deletes_hidden_keys = self.moves.as_ref().is_some_and(|moves| moves.deletes_hidden_keys);
+        MoveOptions { allows_eviction: self.has_caches(), deletes_hidden_keys, ..MoveOptions::default() }
+    }
+
+    /// Sees each key that a server deletes.
+    pub(super) fn audit_hidden_key(&mut self, host: usize, key: &[u8]) {
+        let Some(moves) = self.moves.as_ref().filter(|_| key.starts_with(HIDDEN_PREFIX.as_bytes())) else {
+            return;
+        };
+        let is_given_up =
+            moves.deletes_hidden_keys || moves.has_swept || moves.has_had_disaster || self.has_caches();
+        self.check(is_given_up, Invariant::HiddenKeys, || {
+            format!("host {host} deletes {}", key.escape_ascii())
+        });
     }
 
     /// Sees each record that a server stores. A hold takes milliseconds, so faults must aim at it.
@@ -391,7 +424,7 @@ impl World {
     pub(super) fn audit_deletion(&mut self, number: usize, delivery: &Delivery) {
         let is_done = match delivery {
             Delivery::Reply(reply) => Some(reply.starts_with(b":")),
-            Delivery::Failed(Failure::NotSent(..)) => Some(false),
+            Delivery::Failed(Failure::NotSent(..) | Failure::Unwatched(_)) => Some(false),
             Delivery::Failed(Failure::Unknown(_)) => None,
         };
         let key = self.audit.commands[number].key.to_string();

@@ -8,7 +8,7 @@ use super::audit::Invariant;
 use super::decisions::record::{self, Summary};
 use super::model::Server;
 use super::moves::database_of;
-use super::workers::WATCHED_KEYS;
+use super::transactions::WATCHED_KEYS;
 use super::world::{FAULTS_END, SERVERS, World};
 
 /// The times of `DUMP` and `RESTORE` in milliseconds, for a key that a client keeps writing. Some are longer than an

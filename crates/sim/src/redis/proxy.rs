@@ -14,7 +14,7 @@ use ringway_topology::{KeyHasher, NodeId, Weight};
 
 use super::clients::{Delivery, Ticket};
 use super::decisions::link::{
-    self, AbandonedConnections, Conditions, Dialect, Failure, Greeting, Link, Purpose, Sending,
+    self, AbandonedConnections, Conditions, Dialect, Failure, Greeting, Link, Purpose, Sending, WatchStep,
 };
 use super::decisions::replicas::Replicas;
 use super::decisions::scripts::Scripts;
@@ -25,7 +25,8 @@ use super::model::{LYING_SCRIPT, PUSH_SCRIPT, READ_SCRIPT, digest_of};
 use super::moves::{Scheme, database_of, uses_other_database};
 use super::network::{ConnectionId, Packet};
 use super::readers::{CACHING_CLIENT, REPLICA_CLIENT, Readers};
-use super::workers::{WATCHING_CLIENT, Workers};
+use super::transactions::{Transaction, WATCHED_KEYS, WATCHING_CLIENT};
+use super::workers::Workers;
 use super::world::{
     BACKUP_HOST, OLD_PROXY, SENTINELS, SERVERS, TEST_PROXY, Topology, World, address, host_at,
 };
@@ -46,6 +47,7 @@ pub(super) struct Proxy {
     pub(super) replicas: Arc<Replicas>,
     pub(super) readers: Readers,
     pub(super) workers: Workers,
+    pub(super) transaction: Transaction,
     pub(super) scripts: Scripts,
     /// Since when each server has been in the facts.
     pub(super) member_since: BTreeMap<usize, Duration>,
@@ -121,8 +123,8 @@ impl Proxy {
         self.supervisor.as_ref()?.survey()?.sweep_digest
     }
 
-    pub(super) fn has_link(&self, id: LinkId) -> bool {
-        self.links.contains_key(&id)
+    pub(super) fn link(&self, id: LinkId) -> Option<&Link<Ticket>> {
+        self.links.get(&id).map(|(link, _)| link)
     }
 
     pub(super) fn is_down(&self) -> bool {
@@ -157,6 +159,7 @@ impl World {
             keys: self.operator.schemes[proxy].rules(),
             login: None,
             is_cache: false,
+            when_down: self.when_down,
             is_cluster: false,
             replicas: replicas.filter(|_| topology == Topology::Replicas).collect(),
             sentinels: SENTINELS
@@ -388,10 +391,21 @@ impl World {
             let ids: Vec<LinkId> =
                 self.proxies[proxy].links.keys().copied().filter(|id| !has_same_keys(id.0)).collect();
             let is_move = link::keeps_keys_visible([facts.as_deref(), before.as_deref()]);
-            let taken: Vec<_> = ids
-                .into_iter()
-                .map(|id| (id, self.decide(proxy, id, |link, _, _| link.take_for_routing())))
-                .collect();
+            self.note_moved_watch(proxy);
+            let watched_shard =
+                WATCHED_KEYS.get(proxy).and_then(|key| self.proxies[proxy].route(key.as_bytes()));
+            let table = facts.as_ref().map(|facts| &facts.commands.table);
+            let take = |id: LinkId| {
+                // Only the links of transactions ask for the server of a key.
+                let is_at_server = |_: &[u8]| watched_shard == Some(id.0);
+                (
+                    id,
+                    self.decide(proxy, id, |link, conditions, _| {
+                        link.take_for_routing(conditions, table, is_at_server)
+                    }),
+                )
+            };
+            let taken: Vec<_> = ids.into_iter().map(take).collect();
             for (former, (ticket, sending, command)) in
                 taken.into_iter().flat_map(|(id, all)| all.into_iter().flatten().map(move |it| (id, it)))
             {
@@ -400,6 +414,14 @@ impl World {
                     let former = (is_move && facts.servers.contains_key(&name(former.0))).then_some(former.0);
                     link::route_waiter_again((&command, sending), (&facts.commands.table, former), server_of)
                 }) {
+                    // A read between `WATCH` and `EXEC` follows its key on the shared link.
+                    Some(shard)
+                        if shard != former.0
+                            && former.1 == Some(WATCHING_CLIENT)
+                            && sending.watch == WatchStep::None =>
+                    {
+                        self.queue(proxy, (shard, None), &command, sending, ticket);
+                    }
                     Some(shard) => self.queue(proxy, (shard, former.1), &command, sending, ticket),
                     None if sending.effect == Effect::Wait => {
                         self.deliver(&ticket, Delivery::Reply(write::integer(0)))
@@ -423,12 +445,24 @@ impl World {
         sending: Sending,
         ticket: Ticket,
     ) {
-        let Proxy { links, scripts, .. } = &mut self.proxies[proxy];
+        let Proxy { links, scripts, transaction, .. } = &mut self.proxies[proxy];
         let (link, _) =
             links.entry(id).or_insert_with(|| (Link::new(purpose_of(id)), Socket::Closed(Duration::ZERO)));
-        link.has_state = id.1 == Some(WATCHING_CLIENT);
+        if sending.watch == WatchStep::Begins {
+            transaction.shard = id.0;
+            transaction.has_moved = false;
+            return link.push_watch(command, self.now, ticket);
+        }
         link.load_scripts(command, scripts);
         link.push(command, sending, Some(ticket));
+    }
+
+    /// Ends a transaction. Only a link whose server has executed it serves the next one.
+    pub(super) fn end_watch(&mut self, proxy: usize, id: LinkId, is_executed: bool) {
+        match self.proxies[proxy].links.get_mut(&id) {
+            Some((link, _)) if is_executed => link.end_watch(),
+            _ => self.remove_link(proxy, id),
+        }
     }
 
     /// No server goes on waiting for a client that has left.
@@ -482,6 +516,7 @@ impl World {
             is_any_server_usable: true,
             is_cluster: false,
             hold_time: HOLD_TIME,
+            when_down: self.when_down,
             // Caches must not depend on this setting.
             reply_time_max: REPLY_TIME_MAX * if id.1 == Some(CACHING_CLIENT) { 10 } else { 1 },
         };
@@ -499,12 +534,14 @@ impl World {
             match output {
                 link::Output::Abandon(address, kill) => self.proxies[proxy].abandoned.add(address, kill),
                 link::Output::Reply(ticket, reply) => self.deliver(&ticket, Delivery::Reply(reply)),
-                link::Output::Fail(ticket, failure) => self.deliver(&ticket, Delivery::Failed(failure)),
+                link::Output::Fail(ticket, failure) => {
+                    self.audit_failure_without_miss(&ticket);
+                    self.deliver(&ticket, Delivery::Failed(failure));
+                }
                 link::Output::InvalidateAll => self.proxies[proxy].readers.caches.invalidate_all(),
                 link::Output::FallBack(..) => self.count("read left to the primary"),
-                link::Output::Unwatched(ticket, sending) => {
-                    self.deliver(&ticket, Delivery::Reply(link::unwatched_reply(sending, Version::Resp2)))
-                }
+                link::Output::Nil(ticket) => self.give_nil(&ticket),
+                link::Output::Miss(ticket, _) => self.give_miss(&ticket),
                 link::Output::Unblock(client) => {
                     host.into_iter().for_each(|host| self.unblock(proxy, host, client))
                 }

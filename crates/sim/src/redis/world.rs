@@ -10,6 +10,7 @@ use super::Outcome;
 use super::audit::Audit;
 use super::clients::Client;
 use super::commits::Operator;
+use super::decisions::link::WhenDown;
 use super::faults::Step;
 use super::model::{Data, Effect, Server};
 use super::moves::Moves;
@@ -121,6 +122,7 @@ pub(super) struct World {
     pub(super) moves: Option<Moves>,
     pub(super) pressure: Pressure,
     pub(super) has_readers: bool,
+    pub(super) when_down: WhenDown,
     pub(super) audit: Audit,
     pub(super) digest: Digest,
     pub(super) counts: BTreeMap<&'static str, u64>,
@@ -169,6 +171,11 @@ impl World {
             moves,
             pressure: if has_moves && !has_readers { Pressure::new(seed) } else { Pressure::default() },
             has_readers,
+            when_down: if seed % 7 == 5 && !has_moves && !has_readers {
+                WhenDown::Miss
+            } else {
+                WhenDown::Wait
+            },
             audit,
             digest,
             counts,

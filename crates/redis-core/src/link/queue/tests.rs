@@ -59,7 +59,8 @@ fn answer(queue: &mut CommandQueue<&str>, replies: &[&str]) -> String {
 
 /// The lost commands, and the bytes for the next connection.
 fn restart(queue: &mut CommandQueue<&str>) -> [String; 2] {
-    [queue.restart().join(" "), unwritten(queue)]
+    let lost: Vec<_> = queue.restart().into_iter().map(|(recipient, _)| recipient).collect();
+    [lost.join(" "), unwritten(queue)]
 }
 
 #[test]
@@ -199,7 +200,9 @@ fn unsent_commands_are_removed_while_the_connection_is_open() {
     let mut queue = queue("w1 w2 r3 w4 r5", 3);
     queue.close_after_queued();
     queue.push(b"w6", Sending::of(Effect::Write), Some("w6"));
-    assert_eq!(queue.remove_unsent(|command| command.starts_with('w')), ["w4", "w6"]);
+    let mut removed = Vec::new();
+    queue.remove_unsent(|_, command| command.starts_with(b"w"), |recipient, _, _| removed.push(recipient));
+    assert_eq!(removed, ["w4", "w6"]);
     assert_eq!(unwritten(&queue), "2r3r5");
     assert_eq!(answer(&mut queue, &[OK; 4]), "w1 w2 r3 r5");
     assert!(queue.is_closed());

@@ -10,7 +10,6 @@ use ringway_dispatch::metrics::{Observation, StatusClass};
 use ringway_net::buffers::{PooledBuffer, discard_front};
 use ringway_net::clock;
 use ringway_net::upstream::ConnectionLease;
-use ringway_redis_core::link::unwatched_reply;
 use ringway_redis_core::{durability, record};
 use ringway_resp::cluster::Redirect;
 use ringway_resp::command::Effect;
@@ -21,7 +20,7 @@ use ringway_route::Reason;
 use tokio::io::AsyncWrite as _;
 use tokio::time::Instant;
 
-use super::{Link, Purpose, Sending, Subscriber, Ticket};
+use super::{Link, Purpose, Sending, Subscriber, Ticket, WatchStep};
 use crate::client::ArrivingReply;
 use crate::client::gather::Recipient;
 use crate::counters::status_of;
@@ -249,10 +248,14 @@ impl<'l> Connection<'l> {
         now: Instant,
     ) {
         self.worker.shared.doubt.notify_one();
-        if self.link.state.borrow().has_state {
-            // No other node watches these keys.
-            self.link.close();
-            return ticket.deliver(&unwatched_reply(sending, self.link.dialect.version));
+        match (sending.watch, &redirect) {
+            (WatchStep::None, _) | (WatchStep::Begins, Redirect::Moved(..)) => {}
+            (_, Redirect::Later) => return ticket.deliver(&reply),
+            (WatchStep::Ends, _) => return ticket.deliver(&write::null_array(self.link.dialect.version)),
+            (WatchStep::Begins | WatchStep::Adds, _) => {
+                self.link.state.borrow_mut().note_moved_key();
+                return ticket.deliver(write::OK);
+            }
         }
         let (client, from) = (Rc::clone(ticket.recipient.client()), Rc::clone(&self.node));
         client.redirect(Redirected { redirect, reply, from, at: now, command, sending, ticket });

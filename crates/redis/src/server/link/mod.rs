@@ -19,16 +19,16 @@ use ringway_dispatch::Node;
 use ringway_dispatch::metrics::HoldGuard;
 use ringway_net::clock;
 use ringway_redis_core::Verdict;
-use ringway_redis_core::link::{self, Conditions, Failure, Greeting, Output, Tracking};
-pub(crate) use ringway_redis_core::link::{Dialect, Purpose, Sending};
-use ringway_resp::Version;
+use ringway_redis_core::link::{self, Conditions, Failure, Greeting, Output, Tracking, WatchLoss};
+pub(crate) use ringway_redis_core::link::{Dialect, Purpose, Sending, WatchStep};
 use ringway_resp::command::Effect;
 use ringway_resp::reply::Reply;
+use ringway_resp::{Version, write};
 use ringway_route::Reason;
 use tokio::time::{Instant, sleep};
 
 use self::connection::Connection;
-use super::{Target, greeting};
+use super::{Server, Target, greeting};
 use crate::client::Client;
 use crate::client::gather::{Merge, Recipient};
 use crate::counters::{self, status_of};
@@ -190,9 +190,34 @@ impl Link {
         self.send(command, Sending::of(Effect::Read), None);
     }
 
-    /// Says whether the server keeps watched keys or subscriptions for this connection.
-    pub(crate) fn set_has_state(&self, has_state: bool) {
-        self.state.borrow_mut().has_state = has_state;
+    /// Queues a `WATCH`. The link must be its client's own until [`Self::end_watch`].
+    pub(crate) fn send_watch(&self, view: &View, command: &[u8], ticket: Ticket) {
+        self.wake_for_command().push_watch(command, view.shared.now(), ticket);
+    }
+
+    /// Why the keys of [`Self::send_watch`] are not watched any more.
+    pub(crate) fn watch_loss(&self) -> Option<WatchLoss> {
+        self.state.borrow().watch_loss()
+    }
+
+    /// Whether the hold of a move would let this link's transaction go on.
+    pub(crate) fn has_young_transaction(&self, view: &View) -> bool {
+        self.state.borrow().has_young_transaction(view.shared.now())
+    }
+
+    pub(super) fn end_watch(&self) {
+        let mut state = self.state.borrow_mut();
+        state.end_watch();
+        if state.needs_attention() {
+            self.wake();
+        }
+    }
+
+    /// The error that a client gets for a failure of this link.
+    pub(crate) fn describe_failure(&self, view: &View, failure: Failure) -> counters::Failure {
+        let node = &self.target.borrow().node;
+        let (reason, text) = describe(node, failure);
+        view.failure(reason, Some(node.pool.name()), &text)
     }
 
     /// The id that the server has given to the open connection.
@@ -220,9 +245,13 @@ impl Link {
         self.decide(view, |state, conditions| state.follow(conditions));
     }
 
-    /// Ends the connection because the routing has changed. Returns the commands that must be routed again.
-    pub(crate) fn take_for_routing(&self, view: &View) -> Vec<(Ticket, Sending, Bytes)> {
-        self.decide(view, |state, _| state.take_for_routing())
+    /// Follows a change of the routing. Returns the commands that must be routed again.
+    pub(crate) fn take_for_routing(&self, view: &View, server: &Rc<Server>) -> Vec<(Ticket, Sending, Bytes)> {
+        let keys = view.keyspace(self.dialect.database).ok();
+        let table = keys.map(|keys| &keys.facts.commands.table);
+        let is_at_server =
+            |key: &[u8]| keys.is_some_and(|keys| Rc::ptr_eq(&view.servers[keys.server(key)], server));
+        self.decide(view, |state, conditions| state.take_for_routing(conditions, table, is_at_server))
     }
 
     /// Lets the state decide under the conditions of a view, and carries its outputs out.
@@ -232,9 +261,10 @@ impl Link {
         decide: impl FnOnce(&mut link::Link<Ticket>, &Conditions<'_>) -> T,
     ) -> T {
         let (target, was_open) = (self.target.borrow(), self.state.borrow().connection().is_some());
-        let was_idle = !self.has_commands();
+        let unwritten = self.state.borrow().unwritten().len();
         let result = decide(&mut self.state.borrow_mut(), &view.conditions(target.facts.as_ref()));
-        if was_open && (self.state.borrow().connection().is_none() || (was_idle && self.has_commands())) {
+        let has_more_to_write = self.state.borrow().unwritten().len() > unwritten;
+        if was_open && (self.state.borrow().connection().is_none() || has_more_to_write) {
             self.wake();
         }
         while let Some(output) = self.next_output() {
@@ -264,12 +294,20 @@ impl Link {
                 ticket.deliver(&reply);
             }
             Output::Fail(ticket, failure) => {
-                let (reason, text) = describe(node, failure);
                 node.count_failure(ticket.elapsed(Instant::now()));
-                ticket.fail(&view.failure(reason, Some(node.pool.name()), &text));
+                ticket.fail(&self.describe_failure(view, failure));
             }
-            Output::Unwatched(ticket, sending) => {
-                ticket.deliver(&link::unwatched_reply(sending, self.dialect.version))
+            Output::Nil(ticket) => ticket.deliver(&write::null_array(self.dialect.version)),
+            Output::Miss(ticket, miss) => {
+                node.count_failure(ticket.elapsed(Instant::now()));
+                if let Some(worker) = self.worker.upgrade() {
+                    worker.counters().reads.missed_while_down.increment();
+                    // The server may return with the key, and would not tell the client.
+                    if self.dialect.is_tracking {
+                        worker.caches.borrow_mut().invalidate_all();
+                    }
+                }
+                ticket.deliver(&miss.reply(self.dialect.version));
             }
             Output::Suspect(read) => view.long_replies.suspect(&read),
             Output::Unblock(id) => self.target.borrow().blocked.borrow_mut().push(id),
@@ -379,6 +417,12 @@ impl Link {
 fn describe(Node { id, .. }: &Node, failure: Failure) -> (Reason, String) {
     let (reason, event) = match failure {
         Failure::NotSent(reason, problem) => return (reason, format!("{id} cannot be used: {problem}")),
+        Failure::Unwatched(reason) => {
+            return (
+                reason,
+                format!("the connection to {id} ended after WATCH, the transaction was not executed"),
+            );
+        }
         Failure::Unknown(reason @ Reason::UpstreamTimeout) => (reason, format!("{id} did not reply in time")),
         Failure::Unknown(reason @ Reason::Superseded) => {
             (reason, format!("{id} has another primary or other keys now"))

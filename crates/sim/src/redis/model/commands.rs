@@ -56,6 +56,10 @@ impl Server {
                 }
                 write::OK.to_vec()
             }
+            "unwatch" => {
+                client.watched.clear();
+                write::OK.to_vec()
+            }
             "lindex" => {
                 client.read_keys.iter_mut().for_each(|keys| _ = keys.insert(request.word(1).into()));
                 self.data_command(client.database, name, request)
@@ -78,7 +82,15 @@ impl Server {
             ("lindex", Some(Value::List(list))) => list.last().map_or(NULL.to_vec(), write::string),
             ("get" | "lindex", Some(_)) | ("rpush", Some(Value::Text(_))) => write::error(WRONG_TYPE),
             ("restore", _) => self.restore(key, request.word(3)),
-            ("del" | "unlink", _) => write::integer(u8::from(self.data.keys.remove(&key).is_some())),
+            ("dump", Some(Value::List(list))) => write::string(write::command(list.iter())),
+            ("dump", _) => NULL.to_vec(),
+            ("pttl", value) => write::integer(if value.is_some() { -1 } else { -2 }),
+            ("del" | "unlink", None) => write::integer(0),
+            ("del" | "unlink", Some(_)) => {
+                self.data.keys.remove(&key);
+                self.effects.push(Effect::Deleted(key.1.to_vec()));
+                write::integer(1)
+            }
             ("set", _) => {
                 self.effects.push(Effect::Set(value.into()));
                 self.data.keys.insert(key, Value::Text(value.into()));
@@ -225,6 +237,7 @@ fn command_table() -> Vec<u8> {
         ("xread", "readonly", 0),
         ("evalsha", "noscript", 0),
         ("publish", "pubsub", 0),
+        ("watch", "fast", 1),
     ];
     write::array(&commands.map(describe))
 }

@@ -49,6 +49,9 @@ pub(super) enum Effect {
     /// A text was set: only records are texts.
     Set(Rc<[u8]>),
     Killed(u64),
+    Deleted(Vec<u8>),
+    /// A connection that watches no key has appended to this key in a transaction.
+    PushedWithoutWatch(Vec<u8>),
     /// A mover has stored or deleted a batch of keys.
     BatchWritten,
     /// A mover has read this large key.
@@ -263,6 +266,7 @@ impl Server {
         let has_changed = |(key, value): (Vec<u8>, Option<Value>)| {
             self.data.keys.get(&(client.database, key.into())) != value.as_ref()
         };
+        let is_watching = !client.watched.is_empty();
         let has_changed = std::mem::take(&mut client.watched).into_iter().any(has_changed);
         let named = || {
             queued.iter().map(|command| {
@@ -278,6 +282,9 @@ impl Server {
         } else if has_changed {
             b"*-1\r\n".to_vec()
         } else {
+            let unwatched = named().filter(|(name, _)| name == "rpush" && !is_watching);
+            self.effects
+                .extend(unwatched.map(|(_, request)| Effect::PushedWithoutWatch(request.word(1).to_vec())));
             write::array(
                 &named().map(|(name, request)| self.execute(id, client, &name, request)).collect::<Vec<_>>(),
             )

@@ -1,5 +1,9 @@
 //! Decides when changed files are used, and when unusable files are reported. It reads no file and no clock.
 
+use std::time::Duration;
+
+/// Time between two rounds of readings.
+pub(super) const READ_INTERVAL: Duration = Duration::from_secs(10);
 /// Files are a warning when they have been unusable for more rounds than this, which is a minute.
 const PATIENCE_ROUNDS: u32 = 6;
 
@@ -46,6 +50,11 @@ impl<T: Clone + PartialEq> Renewal<T> {
             (self.rounds_since_usable, self.is_urgent) = (0, false);
         }
         (is_forced || (is_stable && is_new)).then_some(read)
+    }
+
+    /// The error that [`Self::end`] has returned, while it lasts.
+    pub(super) fn logged_problem(&self) -> Option<&str> {
+        self.last.as_ref()?.as_ref().err().filter(|_| self.is_logged).map(String::as_str)
     }
 
     /// Why the files cannot be used, once that is worth a warning.

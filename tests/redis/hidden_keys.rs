@@ -1,0 +1,88 @@
+//! Keys that are on another server than their place are found, brought there, and never deleted unnoticed.
+
+use super::client::assert_has;
+use super::servers::{PATIENT, RedisProxy, RedisServer, config, three_servers};
+use crate::support::refused;
+
+/// Many more keys than a sample has.
+const KEYS: usize = 30_000;
+
+/// Moves a key past the proxy.
+fn displace(key: &str, from: &RedisServer, to: &RedisServer) {
+    let command = format!("MIGRATE 127.0.0.1 {} {key} 0 60000", to.address.port());
+    assert_eq!(from.client().call(&command), "OK");
+}
+
+/// Some keys of a server.
+fn keys_of(server: &RedisServer, count: usize) -> Vec<String> {
+    let mut client = server.client();
+    let names = (0..KEYS).map(|number| format!("k{number}"));
+    names.filter(|key| client.call(&format!("EXISTS {key}")) == "1").take(count).collect()
+}
+
+#[test]
+fn check_finds_every_stray_and_its_command_brings_them_home_without_replacing_a_value() {
+    let servers = three_servers();
+    let mut proxy = RedisProxy::in_front_of(&servers);
+    proxy.client().fill(KEYS);
+    let strays = keys_of(&servers[0], 3);
+    servers[0].client().call(&format!("EXPIRE {} 5000", strays[0]));
+    strays.iter().for_each(|key| displace(key, &servers[0], &servers[1]));
+    proxy.client().call(&format!("SET {} newer", strays[2]));
+    assert_has(&proxy.check_servers(&[]).1, &format!("3 of {} examined keys", KEYS + 1));
+
+    let (code, text) = proxy.check_servers(&["--move"]);
+    assert_has(&text, "2 keys have moved to their places, and the places of 1 have another value");
+    assert_eq!((code, proxy.client().found(KEYS)), (3, KEYS - 1));
+    assert!(proxy.client().call(&format!("TTL {}", strays[0])).parse::<u32>().unwrap() > 4_000);
+    let values = [&servers[0], &servers[1]].map(|server| server.client().call(&format!("GET {}", strays[2])));
+    assert_eq!(values, ["newer", &strays[2][1..]]);
+
+    // As before the first start of a proxy.
+    proxy.process.stop();
+    servers[0].client().call(&format!("DEL {}", strays[2]));
+    servers.iter().for_each(|server| _ = server.client().call("DEL ringway:record"));
+    let (code, text) = proxy.check_servers(&[]);
+    assert_eq!(code, 3, "{text}");
+    assert_has(&text, "by `ringway check --servers --move ");
+    let next = RedisProxy::start_unready(&config(&servers, "", PATIENT));
+    next.wait_for_status(&format!("1 of {KEYS} examined keys are on another server"));
+    assert_eq!(next.check_servers(&["--move"]).0, 0);
+    next.wait_until_serving();
+    assert_eq!(next.client().found(KEYS), KEYS);
+}
+
+#[test]
+fn move_deletes_a_hidden_key_only_with_its_flag() {
+    let servers = [RedisServer::start(), RedisServer::start()];
+    let proxy = RedisProxy::in_front_of(&servers);
+    proxy.client().fill(100);
+    let key = keys_of(&servers[1], 1).remove(0);
+    let (both, first) = (config(&servers, "", PATIENT), config(&servers[..1], "", PATIENT));
+    let has_key = || servers[0].client().call(&format!("EXISTS {key}")) == "1";
+
+    displace(&key, &servers[1], &servers[0]);
+    proxy.reload(&first);
+    let digest = proxy.offered_digest("r2 is taken out");
+    assert_has(&refused(&["commit", &digest, "--move", "--admin", &proxy.admin]), "`--delete-hidden`");
+
+    // The key arrives after the preview. The mover cannot greet its target before that.
+    displace(&key, &servers[0], &servers[1]);
+    servers[0]
+        .client()
+        .call("ACL SETUSER default -client +client|setname +client|info +client|list +client|kill");
+    proxy.operate(&["commit", &digest, "--move"]);
+    displace(&key, &servers[1], &servers[0]);
+    servers[0].client().call("ACL SETUSER default +client");
+    let status =
+        proxy.wait_for_status(&format!("r1 has hidden keys that the move would delete, such as `{key}`"));
+    assert_has(&status, "--move --delete-hidden`");
+
+    proxy.reload(&both);
+    proxy.operate(&["commit", &proxy.offered_digest("update the file; or run"), "--move"]);
+    proxy.finish_move();
+    assert!(has_key(), "the move was taken back");
+    proxy.begin_move_with(&first, &["--delete-hidden"]);
+    proxy.finish_move();
+    assert_eq!((has_key(), proxy.client().found(100)), (false, 99));
+}
