@@ -9,8 +9,8 @@ use std::time::Duration;
 use super::servers::{PATIENT, RedisProxy, RedisServer, config, three_servers};
 use crate::support::{Process, eventually, finish_with, free_port, wait_for};
 
-/// The keys that the libraries use together in one command or transaction. docs/guide/redis.md has the same line.
-const TOGETHER: &str = r#"together: ["bull:*", "rq:*", "queues:*", "asgi*", "dramatiq*", ["celery*", "_kombu*", "unacked*", "*.pidbox*"]]"#;
+/// The keys that the libraries use together in one command or transaction. docs/guide/redis.md has the same groups.
+const TOGETHER: &str = r#"together: ["bull:*", "rq:*", "queues:*", "asgi*", "dramatiq*", "arq:*", ["celery*", "_kombu*", "unacked*", "*.pidbox*"]]"#;
 
 fn script(name: &str) -> Command {
     let mut command = Command::new("python3");
@@ -21,7 +21,7 @@ fn script(name: &str) -> Command {
 
 #[test]
 #[ignore = "needs the libraries: cargo xtask long redis-applications"]
-fn twelve_libraries_work_in_a_whole_database_and_in_a_spread_one() {
+fn thirteen_libraries_work_in_a_whole_database_and_in_a_spread_one() {
     for (database, settings) in [("1", ""), ("0", TOGETHER)] {
         let servers = three_servers();
         let proxy = RedisProxy::start(&config(&servers, settings, PATIENT));
@@ -30,7 +30,7 @@ fn twelve_libraries_work_in_a_whole_database_and_in_a_spread_one() {
         let output = finish_with(command, Duration::from_secs(1_800), b"");
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         eprintln!("database {database}:\n{text}");
-        assert!(output.status.success() && text.contains("12 of 12 work"), "database {database}");
+        assert!(output.status.success() && text.contains("13 of 13 work"), "database {database}");
     }
 }
 

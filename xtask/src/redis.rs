@@ -42,12 +42,13 @@ pub(crate) fn install_other_server(package: &str) -> Result<String> {
 pub(crate) fn install_libraries() -> Result<String> {
     install_missing(&LIBRARIES)?;
     let (lists, dir) = (root().join("tests/clients/redis"), target_dir().join("tools/redis-libraries"));
-    let [requirements, python, node] = [lists.join("requirements.txt"), dir.join("python"), dir.join("node")]
-        .map(|path| path.to_string_lossy().into_owned());
-    run::check(
-        "python3",
-        &["-m", "pip", "install", "--quiet", "--upgrade", "--target", &python, "-r", &requirements],
-    )?;
+    for (list, target) in [("requirements.txt", "python"), ("requirements-arq.txt", "python-arq")] {
+        let list = lists.join(list).to_string_lossy().into_owned();
+        let target = dir.join(target).to_string_lossy().into_owned();
+        let install = ["-m", "pip", "install", "--quiet", "--upgrade", "--target", &target, "-r", &list];
+        run::check("python3", &install)?;
+    }
+    let node = dir.join("node").to_string_lossy().into_owned();
     fs::create_dir_all(&node).with_context(|| node.clone())?;
     fs::copy(lists.join("package.json"), dir.join("node/package.json")).context("package.json")?;
     run::check("npm", &["install", "--no-audit", "--no-fund", "--ignore-scripts", "--prefix", &node])?;

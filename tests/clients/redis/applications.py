@@ -1,9 +1,9 @@
-"""Runs the libraries of twelve applications, with their default settings, against a Redis address.
+"""Runs the libraries of thirteen applications, with their default settings, against a Redis address.
 
     applications.py DIR HOST:PORT DATABASE [NAME...]
 
-DIR/python holds the packages of requirements.txt, and DIR/node those of package.json. Laravel and Sidekiq come from
-Debian: php-cli, php-laravel-framework, php-redis and ruby-sidekiq.
+DIR/python holds the packages of requirements.txt, DIR/python-arq those of requirements-arq.txt, and DIR/node those of
+package.json. Laravel and Sidekiq come from Debian: php-cli, php-laravel-framework, php-redis and ruby-sidekiq.
 
 Prints a line for each application, and exits with 1 unless all work. The output of a failed application goes to
 standard error. The applications leave keys behind, and a failed one may leave jobs: use servers made for the test.
@@ -37,6 +37,7 @@ APPLICATIONS = {
     "huey": ["huey_tasks.py"],
     "dramatiq": ["dramatiq_actors.py"],
     "channels": ["django_channels.py"],
+    "arq": ["arq_jobs.py"],
 }
 
 
@@ -51,20 +52,28 @@ def main():
     # An exception, unlike the default action, lets `run` end the program's processes.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     packages = Path(directory).resolve()
-    environment = os.environ | {
+    settings = {
         "REDIS_URL": f"redis://{address}/{database}",
         # Part of the keys, so that a run does not read the keys of an earlier run.
         "RUN_ID": uuid.uuid4().hex[:8],
-        "PYTHONPATH": f"{packages / 'python'}{os.pathsep}{PROGRAMS}",
-        "NODE_PATH": str(packages / "node" / "node_modules"),
     }
     working = 0
     for name in names:
+        environment = library_environment(name, packages, PROGRAMS) | settings
         cause = next(filter(None, (run(PROGRAMS / file, environment) for file in APPLICATIONS[name])), None)
         print(f"FAILED {name}: {cause}" if cause else f"ok {name}", flush=True)
         working += not cause
     print(f"{working} of {len(names)} work")
     sys.exit(working != len(names))
+
+
+def library_environment(name, packages, programs):
+    """The environment in which an application finds its library, and the modules in the directory `programs`."""
+    python_packages = packages / ("python-arq" if name == "arq" else "python")
+    return os.environ | {
+        "PYTHONPATH": f"{python_packages}{os.pathsep}{programs}",
+        "NODE_PATH": str(packages / "node" / "node_modules"),
+    }
 
 
 def run(program, environment):
