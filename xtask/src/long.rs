@@ -159,7 +159,7 @@ fn unknown(problem: &str) -> Result<()> {
          restarts     100 hot restarts of a proxy under an audited load; restarts during moves; a successor that hangs\n  \
          exchanges    slow and fast clients at Node.js, uvicorn, gunicorn and nginx through hot restarts, beside HAProxy\n  \
          redis-servers  the tests of Redis with other versions of Redis and with Valkey; needs micromamba\n  \
-         redis-applications  twelve libraries, client-side caches, and a rolling restart of proxies; needs micromamba\n  \
+         redis-applications  thirteen libraries, client-side caches, job queues in moves and restarts; needs micromamba\n  \
          redis-faults real servers, sentinels and a cluster through failovers, crashes and cuts, under an audit\n  \
          redis-moves  100 real moves of keys while servers and proxies are killed; one beside `redis-cli --cluster rebalance`\n  \
          redis-seeds  {REDIS_SEEDS} simulated schedules of two proxies in front of Redis, with moves, and with readers\n  \
@@ -359,7 +359,7 @@ fn redis_servers() -> Result<()> {
     })
 }
 
-/// Runs the end-to-end tests with applications' libraries.
+/// Runs the end-to-end tests with applications' libraries, and then job queues through moves and hot restarts.
 fn redis_applications() -> Result<()> {
     tools::test_tools()?;
     let (dir, options) = (redis::install_libraries()?, ["redis::applications", "--ignored", "--nocapture"]);
@@ -370,7 +370,10 @@ fn redis_applications() -> Result<()> {
         &ALL_PROCESSES,
         &options,
         &[("RINGWAY_REDIS_LIBRARIES", &dir), ("RINGWAY_REDIS_SERVER", &server)],
-    )
+    )?;
+    check("cargo", &["build", "--locked", "--package", "ringway"])?;
+    let program = run::target_dir().join("debug/ringway");
+    check("python3", &["-B", "tests/clients/redis/job_queues/main.py", &program.to_string_lossy(), &dir])
 }
 
 /// Audits two proxies in front of real servers, while these fail. `RINGWAY_REDIS_SERVER` names another server.

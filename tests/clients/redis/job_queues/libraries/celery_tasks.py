@@ -1,0 +1,13 @@
+from celery import Celery
+from common import URL, perform, produce
+
+app = Celery(broker=URL)
+
+
+@app.task
+def job(number):
+    perform(number)
+
+
+def main():
+    produce(job.delay)
