@@ -86,6 +86,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "redis-servers" => redis_servers(),
         "redis-applications" => redis_applications(),
         "redis-faults" => redis_faults(),
+        "redis-passwords" => redis_passwords(),
         "redis-moves" => redis_moves(),
         "redis-seeds" => ["redis", "redis-moves", "redis-reads"]
             .iter()
@@ -160,6 +161,7 @@ fn unknown(problem: &str) -> Result<()> {
          exchanges    slow and fast clients at Node.js, uvicorn, gunicorn and nginx through hot restarts, beside HAProxy\n  \
          redis-servers  the tests of Redis with other versions of Redis and with Valkey; needs micromamba\n  \
          redis-applications  thirteen libraries, client-side caches, job queues in moves and restarts; needs micromamba\n  \
+         redis-passwords  ten rotations of the clients' and the proxy's passwords under an audited load\n  \
          redis-faults real servers, sentinels and a cluster through failovers, crashes and cuts, under an audit\n  \
          redis-moves  100 real moves of keys while servers and proxies are killed; one beside `redis-cli --cluster rebalance`\n  \
          redis-seeds  {REDIS_SEEDS} simulated schedules of two proxies in front of Redis, with moves, and with readers\n  \
@@ -374,6 +376,12 @@ fn redis_applications() -> Result<()> {
     check("cargo", &["build", "--locked", "--package", "ringway"])?;
     let program = run::target_dir().join("debug/ringway");
     check("python3", &["-B", "tests/clients/redis/job_queues/main.py", &program.to_string_lossy(), &dir])
+}
+
+/// Rotates password files without a signal, so each rotation waits for two rounds of readings.
+fn redis_passwords() -> Result<()> {
+    tools::test_tools()?;
+    run_tests("test", &ALL_PROCESSES, &["redis::passwords", "--ignored", "--nocapture"], &[])
 }
 
 /// Audits two proxies in front of real servers, while these fail. `RINGWAY_REDIS_SERVER` names another server.
