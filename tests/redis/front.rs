@@ -176,6 +176,22 @@ fn stop_closes_a_client_only_after_its_transaction() {
 }
 
 #[test]
+fn redis_py_is_not_told_to_move_while_any_proxy_has_a_pattern_subscriber() {
+    let servers = [RedisServer::start()];
+    let mut subscriber = servers[0].client();
+    subscriber.call("PSUBSCRIBE /0.celery.pidbox");
+    let proxy = RedisProxy::in_front_of(&servers);
+    let [mut python, mut node] = ["redis-py", "node-redis"].map(|library| {
+        let mut client = proxy.client();
+        client.call(&format!("HELLO 3; CLIENT MAINT_NOTIFICATIONS ON; CLIENT SETINFO LIB-NAME {library}"));
+        client
+    });
+    proxy.process.signal("TERM");
+    assert_has(&node.read(), "push[MOVING ");
+    assert_eq!(python.read(), "closed");
+}
+
+#[test]
 fn notifications_of_two_proxies_have_different_numbers() {
     let servers = [RedisServer::start()];
     let [one, other] = [(); 2].map(|()| {

@@ -38,6 +38,8 @@ pub struct Facts {
     pub locator: Option<Locator>,
     /// The number of databases that all servers have.
     pub databases: u16,
+    /// A client of any proxy has subscribed to a pattern.
+    pub has_pattern_subscribers: bool,
     /// The state of each member.
     pub servers: BTreeMap<NodeId, ServerFacts>,
     /// Why the list cannot be read.

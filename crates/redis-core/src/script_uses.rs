@@ -122,7 +122,8 @@ impl ScriptUses {
                 .filter(|((database, _), key)| is_suspect(script, *database, key))
                 .peekable();
             if keys.peek().is_some() {
-                suspects.names.push(format!("`{}`", name.escape_debug()));
+                let doubt = if script.is_text_known { "" } else { " (whose text this process has not seen)" };
+                suspects.names.push(format!("`{}`{doubt}", name.escape_debug()));
             }
             suspects.patterns.extend(keys.filter_map(|((_, pattern), _)| pattern.clone()));
         }

@@ -180,6 +180,10 @@ impl Supervisor {
             locator: self.moves.routing.as_ref().and_then(|routing| routing.locator.clone()),
             held_since: self.keeper.accepted.as_ref().map(|(_, since)| *since),
             databases: databases.min(DATABASES_MAX),
+            has_pattern_subscribers: self
+                .watchers
+                .values()
+                .any(|watcher| watcher.report.as_ref().is_ok_and(|report| report.has_pattern_subscribers)),
             servers,
             list_problem: self.list_problem.clone(),
         }))

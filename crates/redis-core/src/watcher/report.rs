@@ -76,6 +76,7 @@ pub(crate) struct Report {
     pub(crate) health: Health,
     pub(crate) cpu: CpuReading,
     pub(crate) has_save_points: bool,
+    pub(crate) has_pattern_subscribers: bool,
     /// See [`ServerFacts::can_track`](crate::ServerFacts::can_track).
     pub(crate) can_track: bool,
     /// The server would go on taking writes after it has become a replica.
@@ -212,6 +213,7 @@ impl Answers {
                 .and_then(|count| count.parse::<u64>().ok())
                 .map(|count| u16::try_from(count).unwrap_or(u16::MAX)),
             has_save_points: setting(Question::SavePoints).is_some_and(|points| !points.is_empty()),
+            has_pattern_subscribers: field("pubsub_patterns").parse().is_ok_and(|count: u64| count > 0),
             can_track: field("redis_version").split('.').map(|part| part.parse().unwrap_or(0)).ge([7, 0, 5]),
             is_writable_as_replica: setting(Question::ReplicaReadOnly).is_some_and(|value| value == "no"),
             notifications: setting(Question::Notifications),

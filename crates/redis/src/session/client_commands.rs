@@ -315,7 +315,7 @@ impl Session {
     /// Tells the client to connect anew, if it has asked for that. Returns the time that it has.
     pub(crate) fn announce_move(&self) -> Option<Duration> {
         let (notice, options) = (self.move_notice?, &self.view().options);
-        if self.dialect.version == Version::Resp2 {
+        if self.dialect.version == Version::Resp2 || self.may_hang_at_notice() {
             return None;
         }
         let address = match (notice, &options.advertise) {
@@ -331,6 +331,13 @@ impl Session {
         let words = [write::string("MOVING"), write::integer(number), write::integer(seconds), address];
         self.client.push(&write::push(Version::Resp3, &words));
         Some(Duration::from_secs(seconds))
+    }
+
+    /// After one `MOVING`, redis-py replaces all connections of its pool. Celery then waits for ever on a connection that
+    /// lacks its pattern subscriptions. That connection may be at another proxy, so the servers tell whether there is one.
+    fn may_hang_at_notice(&self) -> bool {
+        let has_subscribers = self.view().keyspace(0).is_ok_and(|keys| keys.facts.has_pattern_subscribers);
+        has_subscribers && self.client.entry.details().library.starts_with("redis-py")
     }
 }
 
