@@ -165,7 +165,12 @@ fn stop_closes_a_client_only_after_its_transaction() {
     let servers = [RedisServer::start()];
     let mut proxy = RedisProxy::start(&config(&servers, "", "edge: { drain_time: 10m }"));
     let [mut watching, mut queueing, mut idle] = std::array::from_fn(|_| proxy.client());
-    assert_eq!([watching.call("WATCH a"), queueing.call("MULTI"), idle.call("PING")], ["OK", "OK", "PONG"]);
+    // `MOVING` would make a library send the rest of its next transaction on another connection.
+    for client in [&mut watching, &mut queueing, &mut idle] {
+        client.call("HELLO 3; CLIENT MAINT_NOTIFICATIONS ON");
+    }
+    assert_eq!([watching.call("WATCH a"), queueing.call("MULTI"), idle.call("WATCH b")], ["OK", "OK", "OK"]);
+    assert_eq!(idle.call("UNWATCH"), "OK");
     proxy.process.signal("TERM");
     assert_eq!(idle.read(), "closed");
     assert_eq!(watching.call("GET a; MULTI; INCR a; EXEC"), "nil; OK; QUEUED; [1]");

@@ -31,7 +31,8 @@ fn check_finds_every_stray_and_its_command_brings_them_home_without_replacing_a_
     proxy.client().call(&format!("SET {} newer", strays[2]));
     assert_has(&proxy.check_servers(&[]).1, &format!("3 of {} examined keys", KEYS + 1));
 
-    let (code, text) = proxy.check_servers(&["--move"]);
+    assert_has(&proxy.check_servers(&["--move"]).1, "nothing has moved, because a script may have built");
+    let (code, text) = proxy.check_servers(&["--move", "--allow-scripts"]);
     assert_has(&text, "2 keys have moved to their places, and the places of 1 have another value");
     assert_eq!((code, proxy.client().found(KEYS)), (3, KEYS - 1));
     assert!(proxy.client().call(&format!("TTL {}", strays[0])).parse::<u32>().unwrap() > 4_000);
@@ -47,7 +48,7 @@ fn check_finds_every_stray_and_its_command_brings_them_home_without_replacing_a_
     assert_has(&text, "by `ringway check --servers --move ");
     let next = RedisProxy::start_unready(&config(&servers, "", PATIENT));
     next.wait_for_status(&format!("1 of {KEYS} examined keys are on another server"));
-    assert_eq!(next.check_servers(&["--move"]).0, 0);
+    assert_eq!(next.check_servers(&["--move", "--allow-scripts"]).0, 0);
     next.wait_until_serving();
     assert_eq!(next.client().found(KEYS), KEYS);
 }
@@ -85,4 +86,32 @@ fn move_deletes_a_hidden_key_only_with_its_flag() {
     proxy.begin_move_with(&first, &["--delete-hidden"]);
     proxy.finish_move();
     assert_eq!((has_key(), proxy.client().found(100)), (false, 99));
+}
+
+#[test]
+fn only_a_key_at_the_edge_of_a_partition_of_a_ring_moves_without_a_flag() {
+    let servers = [RedisServer::start(), RedisServer::start()];
+    let ring = |partitions| {
+        config(
+            &servers,
+            "",
+            &format!("    placement: ketama\n    ring_name: '{{id}}'\n    partitions: {partitions}"),
+        )
+    };
+    // The finer ring stands for twemproxy's exact one.
+    let mut former = RedisProxy::start(&ring(65_536));
+    former.client().fill(KEYS);
+    former.process.stop();
+    servers.iter().for_each(|server| _ = server.client().call("DEL ringway:record"));
+    let proxy = RedisProxy::start_unready(&ring(16_384));
+    proxy.wait_for_status("examined keys are on another server");
+
+    let built: Vec<String> = (0..20).map(|number| format!("built{number}")).collect();
+    servers[0].client().call(&format!("MSET {} 1", built.join(" 1 ")));
+    assert_has(&proxy.check_servers(&["--move"]).1, "a script may have built `built");
+    servers[0].client().call(&format!("DEL {}", built.join(" ")));
+    let (code, text) = proxy.check_servers(&["--move"]);
+    assert_eq!(code, 0, "{text}");
+    proxy.wait_until_serving();
+    assert_eq!(proxy.client().found(KEYS), KEYS);
 }

@@ -1,8 +1,10 @@
 //! A move does not part a script from the keys that it builds.
 
+use std::time::Duration;
+
 use super::client::assert_has;
-use super::servers::{PATIENT, RedisProxy, config, three_servers};
-use crate::support::refused;
+use super::servers::{PATIENT, RedisProxy, RedisServer, config, three_servers};
+use crate::support::{refused, wait_for};
 
 const PUSH: &str = "EVAL \"return redis.call('RPUSH', KEYS[1] .. ':' .. ARGV[1], 'job')\" 1";
 const LOCK: &str = "EVAL \"return redis.call('SET', KEYS[1], ARGV[1])\" 1 lock:7 token";
@@ -15,7 +17,7 @@ fn commit_needs_a_flag_for_a_script_that_builds_keys_outside_a_group() {
         .client()
         .call(&format!("{LOCK}; {PUSH} {{tagged}} mail; {PUSH} dramatiq mail; SELECT 1; {PUSH} whole mail"));
     let status = proxy.wait_for_status("may build keys that it does not declare");
-    assert_has(&status, "by `together: [\"dramatiq*\"]` in `redis`;");
+    assert_has(&status, "write `together: [\"dramatiq*\"]` in `redis`,");
 
     proxy.reload(&config(&servers, "", PATIENT));
     let digest = proxy.offered_digest("r3 is new");
@@ -36,6 +38,54 @@ fn built_keys_of_one_server_follow_their_new_group_through_two_moves_without_a_f
         proxy.finish_move();
         assert_eq!(push_to_each_queue(), [length; 20]);
     }
+}
+
+#[test]
+fn commit_needs_a_flag_unless_one_group_has_all_known_prefixes_of_a_script() {
+    let calls = [
+        r#"EVAL "return redis.call('INCR', ARGV[1])" 0 counter"#.to_owned(),
+        r#"EVAL "return redis.call('INCR', 'job:' .. ARGV[1])" 1 app:mail 7"#.to_owned(),
+        format!("{PUSH} app:mail 7; {PUSH} app:sms 7"),
+    ];
+    for call in calls {
+        let servers = [RedisServer::start(), RedisServer::start()];
+        let proxy = RedisProxy::in_front_of(&servers[..1]);
+        proxy.client().call(&call);
+        proxy.reload(&config(&servers, "together: ['app:mail*']", PATIENT));
+        let digest = proxy.offered_digest("r2 is new");
+        assert_has(&refused(&["commit", &digest, "--move", "--admin", &proxy.admin]), "`--allow-scripts`");
+    }
+}
+
+#[test]
+fn built_keys_that_a_script_writes_during_a_move_are_not_deleted_and_can_be_regrouped() {
+    let servers = three_servers();
+    let proxy = RedisProxy::in_front_of(&servers[..1]);
+    let mut client = proxy.client();
+    client.fill(20_000);
+    let mut count = 0;
+    let mut push = || {
+        client.call_each(count..count + 10, &format!("{PUSH} dramatiq queue#"));
+        count += 10;
+    };
+    (0..300).for_each(|_| push());
+    proxy.begin_move_with(&config(&servers[..2], "", PATIENT), &["--allow-scripts"]);
+    std::thread::scope(|scope| {
+        let moving = scope.spawn(|| proxy.finish_move());
+        while !moving.is_finished() {
+            push();
+            wait_for(Duration::from_millis(2));
+        }
+    });
+    let stored = |server: &RedisServer| server.client().call("KEYS dramatiq:*").matches("queue").count();
+    assert_eq!(servers.iter().map(stored).sum::<usize>(), count);
+
+    // The guide's steps for stored keys.
+    let (code, text) = proxy.check_servers(&["--move", "--allow-scripts"]);
+    assert_eq!(code, 0, "{text}");
+    proxy.begin_move_with(&config(&servers, "together: ['dramatiq*']", PATIENT), &["--allow-scripts"]);
+    proxy.finish_move();
+    assert_eq!(proxy.client().call_each(0..count, &format!("{PUSH} dramatiq queue#")), vec!["2"; count]);
 }
 
 #[test]

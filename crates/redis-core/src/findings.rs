@@ -226,10 +226,7 @@ pub(crate) fn of_usage(usage: &Usage, script_age: Duration) -> impl Iterator<Ite
 pub(crate) fn of_new_scripts(usage: &Usage, now: Duration, rules: &KeyRules) -> Option<Finding> {
     let suspects = usage.scripts.ungrouped_since(now.saturating_sub(NOTICE_TIME), rules)?;
     let fault = format!("{}, and a move would leave such keys behind", suspects.fault());
-    let remedy = format!(
-        "keep them together by {}; docs/guide/redis-moves.md has the steps for stored keys",
-        suspects.remedy()
-    );
+    let remedy = format!("{}; docs/guide/redis-moves.md has the steps for stored keys", suspects.remedy());
     Some(Finding::warning(Code::UndeclaredKeys, Subject::Pool, fault, remedy))
 }
 

@@ -1,7 +1,8 @@
-//! The scripts in use that may build keys from a declared one.
+//! The scripts in use that may build keys.
 //!
-//! A built key is stored at the server of the declared key, whatever its own place is. A move follows the places, so it
-//! parts the two. A group in `redis.together`, a hash tag or a whole database gives both the same place.
+//! A built key is stored at the server that runs the script, whatever its own place is. A move follows the places, so it
+//! parts the two. A script is safe if one group of `redis.together` has all prefixes that the proxy knows of a call: that
+//! of its declared keys, and those in its text. A hash tag and a whole database are safe, too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,15 +11,14 @@ use ringway_resp::keys::{KeyRules, hash_tag, prefix_pattern, together_setting};
 
 use crate::mover::Plan;
 
-/// Largest number of scripts that are remembered, and of keys for each.
+/// Largest number of scripts that are remembered, and of kinds of keys for each. Further kinds count as any key.
 const SCRIPTS_MAX: usize = 256;
-const KEYS_MAX: usize = 4;
-/// Only the start of a longer key is remembered.
-const KEY_BYTES_MAX: usize = 1_024;
-/// Largest number of scripts that one sentence names.
-const NAMED_SCRIPTS_MAX: usize = 8;
+const KINDS_MAX: usize = 16;
+const PREFIX_BYTES_MAX: usize = 256;
+/// Largest number of scripts, and of groups, that one sentence names.
+const NAMED_MAX: usize = 8;
 
-/// The scripts and functions that clients have called with a declared key, by digest or name.
+/// The scripts and functions that clients have called, by digest or name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ScriptUses(BTreeMap<String, ScriptUse>);
 
@@ -27,22 +27,29 @@ pub struct ScriptUses(BTreeMap<String, ScriptUse>);
 pub struct ScriptCall<'a> {
     /// The SHA-1 of the script, or the name of the function.
     pub name: &'a str,
-    /// The proxy has seen the text. Otherwise any script is suspect.
-    pub is_text_known: bool,
+    /// The starts of keys in its text. `None` if the proxy has not seen the text.
+    pub literal_prefixes: Option<&'a [String]>,
     /// The database of the call.
     pub database: u8,
-    /// The first declared key.
+    /// The key that has chosen the server. Empty if there is none.
     pub key: &'a [u8],
+    /// The rules in force.
+    pub rules: &'a KeyRules,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct ScriptUse {
     first_called_at: Duration,
-    is_text_known: bool,
-    /// The first declared key for each database and [`prefix_pattern`].
-    keys: BTreeMap<(u8, Option<String>), Vec<u8>>,
-    /// The script has declared further keys, which may be on any server.
-    has_other_keys: bool,
+    literal_prefixes: Option<Vec<String>>,
+    /// The longest prefix that all keys of a kind have shared.
+    prefixes: BTreeMap<KeyKind, Vec<u8>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct KeyKind {
+    database: u8,
+    /// The pattern of `redis.together` that has matched the keys, or else their [`prefix_pattern`].
+    pattern: Option<String>,
 }
 
 impl ScriptUses {
@@ -53,28 +60,26 @@ impl ScriptUses {
             return false;
         }
         let Some(known) = self.0.get(call.name) else { return self.0.len() < SCRIPTS_MAX };
-        let is_key_new = match known.keys.get(&(call.database, prefix_pattern(call.key))) {
-            Some(key) => key != call.key && !known.has_other_keys,
-            None => known.keys.len() < KEYS_MAX || !known.has_other_keys,
-        };
-        is_key_new || (call.is_text_known && !known.is_text_known)
+        let (kind, key) = known.entry_for(call);
+        known.prefixes.get(&kind).is_none_or(|prefix| !key.starts_with(prefix))
+            || (call.literal_prefixes.is_some() && known.literal_prefixes.is_none())
     }
 
     /// Notes a call that [is new](Self::is_new).
     pub fn add(&mut self, now: Duration, call: ScriptCall<'_>) {
         let known = self.0.entry(call.name.to_owned()).or_insert_with(|| ScriptUse {
             first_called_at: now,
-            is_text_known: false,
-            keys: BTreeMap::new(),
-            has_other_keys: false,
+            literal_prefixes: None,
+            prefixes: BTreeMap::new(),
         });
-        known.is_text_known |= call.is_text_known;
-        let kind = (call.database, prefix_pattern(call.key));
-        if known.keys.len() < KEYS_MAX {
-            let start = &call.key[..call.key.len().min(KEY_BYTES_MAX)];
-            known.keys.entry(kind.clone()).or_insert_with(|| start.to_vec());
+        if let Some(literal_prefixes) = call.literal_prefixes {
+            known.literal_prefixes = Some(literal_prefixes.to_vec());
         }
-        known.has_other_keys |= known.keys.get(&kind).is_none_or(|key| key != call.key);
+        let (kind, key) = known.entry_for(call);
+        let prefix =
+            known.prefixes.entry(kind).or_insert_with(|| key[..key.len().min(PREFIX_BYTES_MAX)].to_vec());
+        let shared_length = prefix.iter().zip(key).take_while(|(own, other)| own == other).count();
+        prefix.truncate(shared_length);
     }
 
     /// Forgets a script whose text has turned out to build no keys.
@@ -88,65 +93,108 @@ impl ScriptUses {
         self.0.contains_key(name)
     }
 
-    /// The known scripts that were first called at this time or later, and whose keys these rules do not keep together.
+    /// The known scripts with declared keys that were first called at this time or later, and are unsafe under these rules.
     pub(crate) fn ungrouped_since(&self, since: Duration, rules: &KeyRules) -> Option<Suspects> {
-        self.suspects(|script, database, key| {
-            script.is_text_known && script.first_called_at >= since && !keeps_together(rules, database, key)
+        self.suspects(rules, |script, kind, prefix| {
+            let is_recent = script.literal_prefixes.is_some() && script.first_called_at >= since;
+            is_recent && !prefix.is_empty() && !script.is_safe(rules, kind, prefix)
         })
     }
 
     /// The scripts that a move may part from their keys.
     pub(crate) fn parted_by(&self, plan: &Plan) -> Option<Suspects> {
+        if plan.replaces_only_server() || plan.pairs().next().is_none() {
+            return None;
+        }
         let [former, next] = plan.placements.each_ref().map(|placement| &placement.rules);
-        let has_one_source = plan.placements[0].layout.servers.len() == 1;
-        let sources: BTreeSet<&str> = plan.pairs().map(|[source, _]| source).collect();
-        self.suspects(|script, database, key| {
-            // On a single server, every built key is at its place.
-            let is_at_its_place = has_one_source || keeps_together(former, database, key);
-            let moves_whole =
-                plan.replaces_only_server() || (is_at_its_place && keeps_together(next, database, key));
-            let loses_keys = match script.has_other_keys {
-                true => !sources.is_empty(),
-                false => sources.contains(plan.route_of("", database, key)[0]),
-            };
-            loses_keys && !moves_whole
+        // On a single server, every built key is at its place.
+        let had_one_server = plan.placements[0].layout.servers.len() == 1;
+        self.suspects(next, |script, kind, prefix| {
+            let was_safe = had_one_server || script.is_safe(former, kind, prefix);
+            !was_safe || !script.is_safe(next, kind, prefix)
         })
     }
 
-    fn suspects(&self, is_suspect: impl Fn(&ScriptUse, u8, &[u8]) -> bool) -> Option<Suspects> {
+    /// The scripts that rely on a group after a move. Only the operator knows whether it has all their keys.
+    pub(crate) fn grouped_in(&self, plan: &Plan) -> Option<Suspects> {
+        let next = &plan.placements[1].rules;
+        self.suspects(next, |_, kind, _| next.is_spread(kind.database) && !plan.replaces_only_server())
+    }
+
+    /// `rules` tell which groups are still to be written.
+    fn suspects(
+        &self,
+        rules: &KeyRules,
+        is_suspect: impl Fn(&ScriptUse, &KeyKind, &[u8]) -> bool,
+    ) -> Option<Suspects> {
         let mut suspects = Suspects::default();
         for (name, script) in &self.0 {
-            let mut keys = script
-                .keys
-                .iter()
-                .filter(|((database, _), key)| is_suspect(script, *database, key))
-                .peekable();
-            if keys.peek().is_some() {
-                let doubt = if script.is_text_known { "" } else { " (whose text this process has not seen)" };
+            let mut is_named = false;
+            for (kind, prefix) in
+                script.prefixes.iter().filter(|(kind, prefix)| is_suspect(script, kind, prefix))
+            {
+                is_named = true;
+                if !script.is_safe(rules, kind, prefix) {
+                    suspects.groups.extend(script.group_for(prefix));
+                }
+            }
+            if is_named {
+                let doubt = if script.literal_prefixes.is_some() {
+                    ""
+                } else {
+                    " (whose text this process has not seen)"
+                };
                 suspects.names.push(format!("`{}`{doubt}", name.escape_debug()));
             }
-            suspects.patterns.extend(keys.filter_map(|((_, pattern), _)| pattern.clone()));
         }
         (!suspects.names.is_empty()).then_some(suspects)
     }
 }
 
-/// Some scripts, and the patterns of their declared keys.
+impl ScriptUse {
+    /// The kind of a call's key, and the key as far as it counts.
+    fn entry_for<'a>(&self, call: ScriptCall<'a>) -> (KeyKind, &'a [u8]) {
+        let pattern = call.rules.pattern_of(call.key).map(str::to_owned).or_else(|| prefix_pattern(call.key));
+        let kind = KeyKind { database: call.database, pattern };
+        match self.prefixes.len() < KINDS_MAX || self.prefixes.contains_key(&kind) {
+            true => (kind, call.key),
+            false => (KeyKind { pattern: None, ..kind }, b""),
+        }
+    }
+
+    fn is_safe(&self, rules: &KeyRules, kind: &KeyKind, prefix: &[u8]) -> bool {
+        if !rules.is_spread(kind.database) {
+            return true;
+        }
+        let group = rules.group_of_prefix(prefix);
+        let mut literal_prefixes = self.literal_prefixes.iter().flatten();
+        group.is_some() && literal_prefixes.all(|literal| rules.group_of_prefix(literal.as_bytes()) == group)
+    }
+
+    /// The setting that would make this script safe for keys with a prefix.
+    fn group_for(&self, prefix: &[u8]) -> Option<String> {
+        let mut patterns = BTreeSet::from_iter(prefix_pattern(prefix));
+        patterns.extend(self.literal_prefixes.iter().flatten().map(|literal| format!("{literal}*")));
+        (!patterns.is_empty()).then(|| format!("`{}`", together_setting(patterns.iter().map(String::as_str))))
+    }
+}
+
+/// Some scripts, and the groups that they lack.
 #[derive(Debug, Default)]
 pub(crate) struct Suspects {
     names: Vec<String>,
-    patterns: BTreeSet<String>,
+    groups: BTreeSet<String>,
 }
 
 impl Suspects {
     /// As in "the script `…` may build keys that it does not declare".
     pub(crate) fn fault(&self) -> String {
-        let named = self.names[..self.names.len().min(NAMED_SCRIPTS_MAX)].join(", ");
+        let named = self.names[..self.names.len().min(NAMED_MAX)].join(", ");
         match self.names.len() {
             1 => format!("the script {named} may build keys that it does not declare"),
-            ..=NAMED_SCRIPTS_MAX => format!("the scripts {named} may build keys that they do not declare"),
+            ..=NAMED_MAX => format!("the scripts {named} may build keys that they do not declare"),
             count => {
-                let others = count - NAMED_SCRIPTS_MAX;
+                let others = count - NAMED_MAX;
                 format!("the scripts {named} and {others} more may build keys that they do not declare")
             }
         }
@@ -154,55 +202,120 @@ impl Suspects {
 
     /// What keeps such keys together.
     pub(crate) fn remedy(&self) -> String {
-        let settings: Vec<String> = self
-            .patterns
-            .iter()
-            .map(|pattern| format!("`{}`", together_setting([pattern.as_str()])))
-            .collect();
-        match settings.as_slice() {
-            [] => "a group in `redis.together`".to_owned(),
-            _ => format!("{} in `redis`", settings[..settings.len().min(NAMED_SCRIPTS_MAX)].join(" and ")),
+        let groups: Vec<&str> = self.groups.iter().take(NAMED_MAX).map(String::as_str).collect();
+        match groups.as_slice() {
+            [] => "each needs a group in `redis.together` that matches all its keys".to_owned(),
+            _ => format!(
+                "write {} in `redis`, and add patterns for any further built keys",
+                groups.join(" and ")
+            ),
         }
     }
-}
-
-fn keeps_together(rules: &KeyRules, database: u8, key: &[u8]) -> bool {
-    !rules.is_spread(database) || rules.group_of(key).is_some()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn call<'a>(name: &'a str, key: &'a str) -> ScriptCall<'a> {
-        ScriptCall { name, is_text_known: true, database: 0, key: key.as_bytes() }
+    fn rules(groups: &[&[&str]]) -> KeyRules {
+        let together = groups.iter().map(|group| group.iter().map(|pattern| (*pattern).to_owned()).collect());
+        KeyRules { together: together.collect(), ..KeyRules::default() }
+    }
+
+    /// Returns whether the call has changed anything.
+    fn note(
+        uses: &mut ScriptUses,
+        name: &str,
+        key: &str,
+        rules: &KeyRules,
+        literal_prefixes: &[String],
+    ) -> bool {
+        let call = ScriptCall {
+            name,
+            literal_prefixes: Some(literal_prefixes),
+            database: 0,
+            key: key.as_bytes(),
+            rules,
+        };
+        let is_new = uses.is_new(call);
+        if is_new {
+            uses.add(Duration::ZERO, call);
+        }
+        is_new
+    }
+
+    fn is_safe(uses: &ScriptUses, rules: &KeyRules) -> bool {
+        uses.suspects(rules, |script, kind, prefix| !script.is_safe(rules, kind, prefix)).is_none()
     }
 
     #[test]
     fn any_number_of_scripts_and_keys_causes_a_bounded_number_of_changes() {
         let mut uses = ScriptUses::default();
-        let mut changes = 0;
-        for number in 0..100_000 {
-            let name = format!("script{}", number % 1_000);
-            let key = format!("kind{}:{number}", number % 97);
-            if uses.is_new(call(&name, &key)) {
-                uses.add(Duration::ZERO, call(&name, &key));
-                changes += 1;
-            }
-        }
-        assert_eq!(changes, SCRIPTS_MAX * (KEYS_MAX + 1));
+        let rules = rules(&[]);
+        let is_change = |number: &usize| {
+            note(
+                &mut uses,
+                &format!("script{}", number % 300),
+                &format!("kind{}:{number}", number % 97),
+                &rules,
+                &[],
+            )
+        };
+        let changes = (0..200_000).filter(is_change).count();
+        assert!(changes < SCRIPTS_MAX * KINDS_MAX * 5, "{changes}");
+        assert!(
+            uses.0.len() == SCRIPTS_MAX
+                && uses.0.values().all(|script| script.prefixes.len() == KINDS_MAX + 1)
+        );
     }
 
     #[test]
-    fn warning_names_the_group_and_ends_with_it() {
+    fn script_is_never_safe_if_any_of_its_calls_has_a_key_outside_the_groups() {
+        let keys = ["app:mail:1", "app:mail:2", "app:sms", "apple", "other:1", "7", ""];
+        let layouts = [
+            rules(&[]),
+            rules(&[&["app:mail*"]]),
+            rules(&[&["app:mail*"], &["app:sms*"]]),
+            rules(&[&["app:mail*", "other:*"]]),
+            rules(&[&["app*"], &["other:*"]]),
+        ];
+        let mut safe_count = 0;
+        for order in 0..keys.len().pow(3) {
+            let called = [0, 1, 2].map(|digit| keys[order / keys.len().pow(digit) % keys.len()]);
+            for (at_call, judged) in
+                layouts.iter().flat_map(|one| layouts.iter().map(move |other| (one, other)))
+            {
+                let mut uses = ScriptUses::default();
+                called.iter().for_each(|key| _ = note(&mut uses, "script", key, at_call, &[]));
+                let has_groups = called.iter().all(|key| judged.group_of(key.as_bytes()).is_some());
+                assert!(
+                    has_groups || !is_safe(&uses, judged),
+                    "{called:?} under {at_call:?}, and {judged:?}"
+                );
+                assert!(
+                    !has_groups || at_call != judged || is_safe(&uses, judged),
+                    "{called:?} under {judged:?}"
+                );
+                safe_count += usize::from(is_safe(&uses, judged));
+            }
+        }
+        assert!(safe_count > 100);
+    }
+
+    #[test]
+    fn warning_names_one_group_with_the_prefixes_of_the_text_and_ends_with_it() {
         let mut uses = ScriptUses::default();
-        assert!(!uses.is_new(call("a", "{queue}:wait")), "a hash tag keeps built keys together");
-        uses.add(Duration::from_secs(5), call("a", "dramatiq"));
-        let mut rules = KeyRules::default();
-        let suspects = uses.ungrouped_since(Duration::ZERO, &rules).unwrap();
-        assert_eq!(suspects.remedy(), "`together: [\"dramatiq*\"]` in `redis`");
-        assert!(uses.ungrouped_since(Duration::from_secs(6), &rules).is_none());
-        rules.together.push(vec!["dramatiq*".to_owned()]);
-        assert!(uses.ungrouped_since(Duration::ZERO, &rules).is_none());
+        let literal_prefixes = ["job:".to_owned()];
+        assert!(
+            !note(&mut uses, "a", "{queue}:wait", &rules(&[]), &[]),
+            "a hash tag keeps built keys together"
+        );
+        note(&mut uses, "a", "queue:mail", &rules(&[]), &literal_prefixes);
+        for lacking in [rules(&[]), rules(&[&["queue:*"]]), rules(&[&["queue:*"], &["job:*"]])] {
+            let remedy = uses.ungrouped_since(Duration::ZERO, &lacking).unwrap().remedy();
+            assert!(remedy.starts_with(r#"write `together: [["job:*", "queue:*"]]` in `redis`"#), "{remedy}");
+        }
+        assert!(uses.ungrouped_since(Duration::from_secs(1), &rules(&[])).is_none());
+        assert!(uses.ungrouped_since(Duration::ZERO, &rules(&[&["job:*", "queue:*"]])).is_none());
     }
 }

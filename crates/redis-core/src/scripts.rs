@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringway_resp::request::{self, Request};
-use ringway_resp::script::{Reach, may_build_keys};
+use ringway_resp::script::{Reach, literal_prefixes, may_build_keys};
 use ringway_resp::write;
 
 /// Bytes of scripts that a pool remembers. Then it forgets all; clients send a script again after `NOSCRIPT`.
@@ -35,6 +35,8 @@ pub struct Script {
     pub reach: Reach,
     /// The script may use keys that it does not declare.
     pub may_build_keys: bool,
+    /// The starts of such keys that stand in its text.
+    pub literal_prefixes: Vec<String>,
 }
 
 impl Scripts {
@@ -65,6 +67,7 @@ impl Scripts {
             load,
             reach: Reach::of(text),
             may_build_keys: may_build_keys(text),
+            literal_prefixes: literal_prefixes(text),
         };
         self.known.insert(digest, Arc::new(script));
     }

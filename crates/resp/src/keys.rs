@@ -82,6 +82,19 @@ impl KeyRules {
         self.together.iter().find(has_key).map(|group| group[0].as_bytes())
     }
 
+    /// The first pattern in `together` that matches a key.
+    #[must_use]
+    pub fn pattern_of(&self, key: &[u8]) -> Option<&str> {
+        self.together.iter().flatten().map(String::as_str).find(|pattern| matches(pattern.as_bytes(), key))
+    }
+
+    /// Like [`Self::group_of`], for a group that has every key with this prefix.
+    #[must_use]
+    pub fn group_of_prefix(&self, prefix: &[u8]) -> Option<&[u8]> {
+        let covers = |pattern: &String| pattern.ends_with('*') && matches(pattern.as_bytes(), prefix);
+        self.together.iter().find(|group| group.iter().any(covers)).map(|group| group[0].as_bytes())
+    }
+
     /// The hash of a key. The bits below those of the partition differ between keys, so that hot keys can be told apart.
     #[inline]
     #[must_use]

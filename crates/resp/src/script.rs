@@ -27,6 +27,8 @@ const WITH_SEVERAL_KEYS: [&str; 17] = [
     "sunion",
     "unlink",
 ];
+/// Largest number of [`literal_prefixes`].
+const PREFIXES_MAX: usize = 4;
 
 /// The data that a script uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,16 +75,45 @@ fn first_literal(arguments: &[u8]) -> Option<&[u8]> {
 #[must_use]
 pub fn may_build_keys(script: &[u8]) -> bool {
     let text = String::from_utf8_lossy(script);
-    let code = text.lines().map(|line| line.split_once("--").map_or(line, |(code, _)| code));
-    let tokens: Vec<&str> = code.flat_map(tokens_of).collect();
+    let tokens: Vec<&str> = lines_of_code(&text).flat_map(tokens_of).collect();
     let names = names_of_declared_keys(&tokens);
     (0..tokens.len()).any(|position| match &tokens[position..] {
-        ["call" | "pcall", "(", "'" | "\"", command, "'" | "\"", arguments @ ..] => {
+        [".", "call" | "pcall", "(", "'" | "\"", command, "'" | "\"", arguments @ ..] => {
             !has_declared_keys(&command.to_ascii_lowercase(), arguments, &names)
         }
-        ["call" | "pcall", ..] | ["KEYS", "[", _, "]", "=", "KEYS", ..] => true,
+        // Lua has a `pcall` of its own, which follows no dot.
+        ["." | "'" | "\"", "call" | "pcall", ..] | ["KEYS", "[", _, "]", "=", "KEYS", ..] => true,
         _ => false,
     })
+}
+
+/// The starts of keys that stand in a script's text, such as `job:` in `'job:' .. id`. Only the first ones are returned.
+#[must_use]
+pub fn literal_prefixes(script: &[u8]) -> Vec<String> {
+    let mut prefixes = Vec::new();
+    for line in lines_of_code(&String::from_utf8_lossy(script)) {
+        for (position, _) in line.match_indices(['\'', '"']) {
+            let literal = &line[position + 1..];
+            let rest = literal.trim_start_matches(|it: char| it.is_ascii_alphanumeric() || "_-".contains(it));
+            let name = &literal[..literal.len() - rest.len()];
+            let is_name = name.starts_with(char::is_alphabetic) && rest.starts_with(':');
+            let is_message = rest.starts_with(": ");
+            let before = line[..position].trim_end();
+            let may_be_appended = before.is_empty() || before.ends_with("..");
+            let prefix = format!("{name}:");
+            if is_name && !is_message && !may_be_appended && !prefixes.contains(&prefix) {
+                prefixes.push(prefix);
+            }
+            if prefixes.len() == PREFIXES_MAX {
+                return prefixes;
+            }
+        }
+    }
+    prefixes
+}
+
+fn lines_of_code(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().map(|line| line.split_once("--").map_or(line, |(code, _)| code))
 }
 
 /// The words and the single signs of a line.
@@ -194,6 +225,7 @@ mod tests {
     fn script_that_names_only_declared_keys_builds_none() {
         for script in [
             "return ARGV[1] .. KEYS[1]",
+            "local ok = pcall(function() return unpack({}) end) return ok",
             "if redis.call(\"get\",KEYS[1]) == ARGV[1] then return redis.call(\"del\",KEYS[1]) end",
             "-- We call it once.\r\nlocal t = redis.call('TIME') redis.call('ZADD', KEYS[1], t[1], ARGV[1] .. t[2])",
             "local key, now = KEYS[1], ARGV[1] if key == '' then return end return redis.call('zrem', key, now)",
@@ -203,6 +235,13 @@ mod tests {
         ] {
             assert!(!may_build_keys(script.as_bytes()), "{script}");
         }
+    }
+
+    #[test]
+    fn literal_is_a_prefix_only_at_the_start_of_a_key() {
+        let script = "redis.call('SET', 'job:' .. id, string.format(\"lock-1:%s\", id)) -- 'old:'\n\
+                      local key = KEYS[1] .. 'de:' .. id if not key then return {err = 'missing: key'} end";
+        assert_eq!(literal_prefixes(script.as_bytes()), ["job:", "lock-1:"]);
     }
 
     #[test]

@@ -502,9 +502,12 @@ pub(crate) struct CheckArgs {
     /// Also scan the keys of each Redis pool's servers, and say whether the file's settings find them.
     #[arg(long)]
     pub servers: bool,
-    /// With --servers: move the few keys that are on a wrong server to their places. No stored value is replaced.
+    /// With --servers: move the keys that are on a wrong server to their places. No stored value is replaced.
     #[arg(long = "move", requires = "servers")]
     pub moves_keys: bool,
+    /// With --move: also move keys that a script may have built. The script needs a group to find them afterwards.
+    #[arg(long, requires = "moves_keys")]
+    pub allow_scripts: bool,
     /// Print JSON.
     #[arg(long)]
     pub json: bool,

@@ -297,7 +297,7 @@ impl Attempt {
                 return Ok(self.decide(next, servers));
             }
             Step::Switching(_) => {
-                self.copier.forget(&self.range);
+                self.copier.forget(&self.range, state);
                 // One busy partition must not keep all later ranges small.
                 (self.held_at, self.long_hold_of, self.width) = (None, None, self.width.saturating_mul(2));
                 Step::HandingOver

@@ -32,6 +32,8 @@ pub(super) const BATCH_KEYS_MAX: usize = 500;
 const BATCH_BYTES: usize = 1 << 20;
 /// Memory for the names of changed keys and of streams. From half of it on, changed keys are copied ahead of the scan.
 const NAME_BYTES_MAX: usize = 64 << 20;
+/// Largest number of keys that a clean-up spares.
+const REWRITTEN_KEYS_MAX: usize = 500_000;
 /// How long a server waits for its replicas, unless they must restore large keys.
 const REPLICA_WAIT: Duration = Duration::from_secs(1);
 
@@ -75,6 +77,12 @@ pub(super) struct Copier {
     /// A server does not report that a consumer group has read or acknowledged entries. So streams always count as changed.
     streams: KeySet,
     pub(super) large: LargeKeys,
+    /// The partitions that the target owns, if the move keeps hidden keys.
+    switched: BTreeSet<u32>,
+    /// Their keys that the source has reported since the switch. A script may have written a value that no copy has.
+    rewritten: BTreeSet<Vec<u8>>,
+    /// The keys of the last clean-up, whose reports are due.
+    cleaned: Vec<Vec<u8>>,
     /// The source evicts by frequency, and so knows no idle times.
     has_frequencies: bool,
     /// The source's record must stay as it is.
@@ -137,6 +145,8 @@ enum Operation {
     Read(u8, Vec<Vec<u8>>, Sizes),
     /// Fails if the target has one of these keys.
     Compare(u8, Vec<Vec<u8>>),
+    /// Takes the source's reports, and then deletes those of these keys that it has not reported.
+    CleanUp(u8, Vec<Vec<u8>>),
     Write(Side, Vec<u8>),
     /// Waits until the replicas have all writes so far.
     Confirm(Side),
@@ -222,7 +232,10 @@ impl Copier {
     }
 
     /// Copies no further key of a range, because the target owns it.
-    pub(super) fn forget(&mut self, range: &Range<u32>) {
+    pub(super) fn forget(&mut self, range: &Range<u32>, state: &Move) {
+        if state.keeps_hidden_keys {
+            self.switched.extend(self.partitions.range(range.clone()));
+        }
         self.partitions.retain(|partition| !range.contains(partition));
         self.changed.take(range);
         self.streams.take(range);
@@ -352,9 +365,10 @@ impl Copier {
                 )
             }
             Operation::NoTouch => (Side::Source, vec![write::command(["CLIENT", "NO-TOUCH", "ON"])]),
-            Operation::ScanAll(_) | Operation::CatchUp(..) | Operation::GuardRecord => {
-                (Side::Source, Vec::new())
-            }
+            Operation::ScanAll(_)
+            | Operation::CatchUp(..)
+            | Operation::CleanUp(..)
+            | Operation::GuardRecord => (Side::Source, Vec::new()),
             Operation::Read(database, keys, sizes) => {
                 let large = if *sizes == Sizes::All { u64::MAX } else { LARGE_KEY_BYTES }.to_string();
                 let (database, bytes) = (database.to_string(), BATCH_BYTES.to_string());
@@ -427,6 +441,7 @@ impl Copier {
                 }
             }
             Operation::CatchUp(range, sizes) => self.read_changed(now, &range, sizes),
+            Operation::CleanUp(database, keys) => self.delete_copies(database, keys),
             Operation::Read(database, keys, sizes) => {
                 self.target.check_clock(&self.source_clock, &info)?;
                 self.take_values(replied_at, context.plan, (database, keys, sizes), last)?;
@@ -483,6 +498,17 @@ impl Copier {
         self.do_next(large.into_iter().chain(batches).collect());
     }
 
+    fn delete_copies(&mut self, database: u8, mut keys: Vec<Vec<u8>>) {
+        for key in std::mem::take(&mut self.cleaned) {
+            self.rewritten.remove(&key);
+        }
+        keys.retain(|key| !self.rewritten.contains(key));
+        let deletions = keys.iter().map(|key| (key.as_slice(), [0, 0], b"".as_slice()));
+        let write = self.write(Side::Source, database, deletions);
+        self.cleaned = keys;
+        self.do_next(vec![write]);
+    }
+
     fn take_report(&mut self, now: Duration, context: &Context<'_>, report: Reply<'_>) -> Result<(), String> {
         let Some(names) = report.items().nth(1).filter(|names| names.0.starts_with(b"*")) else {
             return Err("a database was flushed".to_owned());
@@ -497,6 +523,13 @@ impl Copier {
                     let key = (partition, database, name.to_vec());
                     self.large.note_change(now, &key);
                     self.changed.insert(key);
+                }
+                if !self.switched.is_empty()
+                    && self.rewritten.len() < REWRITTEN_KEYS_MAX
+                    && let Some(partition) = context.plan.partition_in(context.pair, database, name)
+                    && self.switched.contains(&partition)
+                {
+                    self.rewritten.insert(name.to_vec());
                 }
             }
         }
@@ -544,6 +577,9 @@ impl Copier {
         let batches = keys.chunks(BATCH_KEYS_MAX).map(|keys| match purpose {
             Purpose::Copy => Operation::Read(database, owned(keys), Sizes::Small),
             Purpose::Compare | Purpose::Search => Operation::Compare(database, owned(keys)),
+            Purpose::Delete(Side::Source) if !self.switched.is_empty() => {
+                Operation::CleanUp(database, owned(keys))
+            }
             Purpose::Delete(side) => {
                 self.write(side, database, keys.iter().map(|key| (*key, [0, 0], b"".as_slice())))
             }

@@ -193,7 +193,10 @@ impl Supervisor {
             let commit = self.move_offer(&digest).unwrap_or_else(|obstacle| {
                 format!("remove what prevents a move: {obstacle}; only if these keys may be lost, run `ringway commit {digest}`")
             });
-            let remedy = format!("set the placement that has put them there, or {commit}");
+            let remedy = format!(
+                "set the placement that has put them there, or {commit}; a script that builds keys first needs their \
+                 group in `redis.together`"
+            );
             let fault = format!("the servers hold keys already: {misplaced}");
             return Some(
                 Finding::problem(Code::MisplacedKeys, Subject::Pool, fault, remedy).with_digest(digest),

@@ -197,8 +197,8 @@ impl Supervisor {
         }
         if let Some(suspects) = self.parted_scripts().filter(|_| !options.allows_scripts) {
             return Err(format!(
-                "{}, and the move would leave such keys behind; see `ringway status`, and add `--allow-scripts` if \
-                 no such key is stored",
+                "{}, and the move would leave such keys behind; add `--allow-scripts` after the steps in \
+                 docs/guide/redis-moves.md",
                 suspects.fault()
             ));
         }
@@ -280,14 +280,16 @@ impl Supervisor {
             preview.map_or(("the keys".to_owned(), String::new()), |it| (it.amount(), it.details()));
         let has_hidden_keys = preview.is_some_and(|it| it.hidden_keys() > 0);
         let hidden = if has_hidden_keys && eviction.is_empty() { " --delete-hidden" } else { "" };
-        let scripts = self.parted_scripts().map_or_else(String::new, |suspects| {
-            format!(
-                "; {}, which the move would leave behind: write {}, and add `--allow-scripts` once no such key is \
-                 stored (docs/guide/redis-moves.md)",
+        let scripts = match (self.parted_scripts(), self.usage.scripts.grouped_in(plan)) {
+            (Some(suspects), _) => format!(
+                "; {}, which the move would leave behind: {}; the commit needs `--allow-scripts`, after the steps in \
+                 docs/guide/redis-moves.md",
                 suspects.fault(),
                 suspects.remedy()
-            )
-        });
+            ),
+            (None, Some(grouped)) => format!("; {}: {}", grouped.fault(), grouped.remedy()),
+            (None, None) => String::new(),
+        };
         Ok(format!(
             "run `ringway commit {digest} --move{hold_max}{eviction}{hidden}` to move {amount}{loss}; without `--move` \
              they are not found any more{scripts}{details}"

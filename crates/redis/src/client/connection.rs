@@ -65,6 +65,7 @@ pub(crate) async fn serve(worker: Rc<Worker>, connection: Connection) -> Connect
         read_at: clock::now(),
         is_stalled: false,
         is_broken: false,
+        has_split_transaction: false,
         state: State::Open,
     };
     poll_fn(|cx| Poll::Ready(connection.client.entry.waker.get_or_init(|| cx.waker().clone()))).await;
@@ -100,6 +101,9 @@ struct ClientConnection {
     is_stalled: bool,
     /// No reply can be written. The commands that have arrived whole are still executed, as at a server.
     is_broken: bool,
+    /// The client has waited for a reply within a transaction. Libraries obey `MOVING` at once, and would send the rest of
+    /// such a transaction on a new connection.
+    has_split_transaction: bool,
     login_deadline: Option<Pin<Box<Sleep>>>,
     state: State,
 }
@@ -253,6 +257,7 @@ impl ClientConnection {
                 self.parser.reset();
             };
             self.input.consume(done);
+            self.has_split_transaction |= self.session.is_in_transaction();
             // A client that has more to send needs each reply at once, to make room.
             if was_answered && !self.is_stalled {
                 self.client.begin_pipeline();
@@ -304,9 +309,12 @@ impl ClientConnection {
         if stop.departure.is_none() {
             ready!(stop.timer.as_mut().poll(cx));
         }
-        let departure = stop.departure.get_or_insert_with(|| match self.session.announce_move() {
-            Some(time) => Departure::announced(now + time, stop.drain_end),
-            None => Departure::new(now, stop.drain_end),
+        let departure = stop.departure.get_or_insert_with(|| {
+            let notice_time = if self.has_split_transaction { None } else { self.session.announce_move() };
+            match notice_time {
+                Some(time) => Departure::announced(now + time, stop.drain_end),
+                None => Departure::new(now, stop.drain_end),
+            }
         });
         let activity = if self.session.is_in_transaction() {
             Activity::InTransaction

@@ -1,6 +1,7 @@
 //! What a session tells its pool about scripts and their keys.
 
 use ringway_redis_core::script_uses::ScriptCall;
+use ringway_redis_core::scripts::Script;
 use ringway_resp::action::Action;
 use ringway_resp::write;
 
@@ -16,12 +17,12 @@ impl Session {
         match command.action {
             Action::Script => {
                 let digest = shared.remember_script(request.word(1));
-                let may_build_keys = shared.scripts().get(&digest).map(|script| script.may_build_keys);
-                self.note_script_call(call, may_build_keys, || hex_digest(&digest));
+                let script = shared.scripts().get(&digest).cloned();
+                self.note_script_call(call, script.as_deref(), || hex_digest(&digest));
             }
             Action::ScriptByDigest => {
-                let may_build_keys = shared.scripts().named_by(request).map(|script| script.may_build_keys);
-                self.note_script_call(call, may_build_keys, || {
+                let script = shared.scripts().named_by(request).cloned();
+                self.note_script_call(call, script.as_deref(), || {
                     write::echo(request.word(1)).to_ascii_lowercase()
                 });
             }
@@ -33,17 +34,22 @@ impl Session {
         }
     }
 
-    /// `may_build_keys` is `None` if the text is unknown. Only a pool with a record moves keys.
-    fn note_script_call(&self, call: Call<'_>, may_build_keys: Option<bool>, name: impl FnOnce() -> String) {
-        if may_build_keys == Some(false) || !call.planner.view.options.has_record() {
+    /// `script` is `None` if the text is unknown. Only a pool with a record moves keys.
+    fn note_script_call(&self, call: Call<'_>, script: Option<&Script>, name: impl FnOnce() -> String) {
+        let Call { planner, command, request } = call;
+        if script.is_some_and(|script| !script.may_build_keys) || !planner.view.options.has_record() {
             return;
         }
-        let mut first_key = None;
-        call.command.for_each_key(call.request, |key| first_key = first_key.or(Some(key)));
-        if let Some(key) = first_key {
-            let is_text_known = may_build_keys.is_some();
-            let database = self.dialect.database;
-            self.worker.shared.note_script_call(ScriptCall { name: &name(), is_text_known, database, key });
-        }
+        let rules = &planner.keys.facts.rules;
+        let mut declared = None;
+        command.for_each_key(request, |key| declared = declared.or(Some(key)));
+        let grouped_argument = || request.words_from(3).find(|word| rules.group_of(word).is_some());
+        self.worker.shared.note_script_call(ScriptCall {
+            name: &name(),
+            literal_prefixes: script.map(|script| script.literal_prefixes.as_slice()),
+            database: self.dialect.database,
+            key: declared.or_else(grouped_argument).unwrap_or_default(),
+            rules,
+        });
     }
 }

@@ -94,8 +94,27 @@ impl Places {
     }
 
     pub(super) fn server_of(&self, database: u8, key: &[u8]) -> Option<&NodeId> {
-        let partition = self.hasher.partition_of(self.candidate.rules.hash(&self.hasher, database, key));
-        let position = (*self.owners.get(partition.0 as usize)?)?;
+        self.owner(self.partition_of(database, key))
+    }
+
+    /// Whether another proxy's ring can have given a key to this server. The ring's points lie within partitions, so the
+    /// key's server then owns the partition before or after the key's.
+    pub(super) fn is_at_edge_of(&self, server: &NodeId, database: u8, key: &[u8]) -> bool {
+        let count = self.owners.len();
+        let partition = self.partition_of(database, key);
+        let is_ring = self.candidate.settings.algorithm.ring().is_some() && count > 0;
+        is_ring
+            && [partition + 1, partition + count - 1]
+                .iter()
+                .any(|next| self.owner(next % count) == Some(server))
+    }
+
+    fn partition_of(&self, database: u8, key: &[u8]) -> usize {
+        self.hasher.partition_of(self.candidate.rules.hash(&self.hasher, database, key)).0 as usize
+    }
+
+    fn owner(&self, partition: usize) -> Option<&NodeId> {
+        let position = (*self.owners.get(partition)?)?;
         Some(&self.candidate.servers[position].id)
     }
 }

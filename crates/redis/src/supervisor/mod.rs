@@ -210,7 +210,7 @@ impl Driver {
             Output::CheckKeys(check) => {
                 let settings = self.settings.clone();
                 self.tasks.spawn(async move {
-                    let examination = strays::examine(check, &settings, &dialer).await;
+                    let examination = strays::examine(check, false, &settings, &dialer).await;
                     Done::Checked(examination.map(|examination| examination.misplaced))
                 });
             }

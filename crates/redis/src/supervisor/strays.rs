@@ -13,9 +13,10 @@ use super::connection::Dialer;
 use super::first_placement::{Candidate, Places, SampledKey, describe_sample};
 use super::sample::{SAMPLE_KEYS, Scanner};
 
-/// The scan ends early at this many strays plus one in a hundred examined keys. The placement is then a wrong one.
+/// Without a record, the scan ends early at this many strays plus one in a hundred examined keys. The placement is then
+/// a wrong one.
 const STRAYS_OF_ANY_SHARE: usize = 1_000;
-/// It also ends at this many.
+/// Any scan ends at this many.
 const STRAYS_MAX: usize = 100_000;
 /// Largest number of questions about one key. A key that keeps changing needs more.
 const QUESTIONS_MAX: usize = 20;
@@ -24,8 +25,9 @@ const QUESTIONS_MAX: usize = 20;
 pub(super) struct Examination {
     /// A sentence about the strays, if there are any.
     pub(super) misplaced: Option<String>,
-    /// All strays. `None` if there are too many.
-    pub(super) strays: Option<BTreeSet<Stray>>,
+    pub(super) strays: BTreeSet<Stray>,
+    /// The scan has ended early.
+    pub(super) has_skipped_keys: bool,
 }
 
 /// A key, and the server that hides it.
@@ -35,10 +37,13 @@ pub(super) struct Stray {
     database: u8,
     key: Vec<u8>,
     home: Option<NodeId>,
+    /// The ring of another proxy explains where the key is. Otherwise a script may have built the key there.
+    pub(super) is_of_ring: bool,
 }
 
 #[derive(Default)]
 struct Tally {
+    has_record: bool,
     examined: usize,
     strays: BTreeSet<Stray>,
     /// The first keys of each database.
@@ -49,6 +54,7 @@ struct Tally {
 /// Scans every key of every server.
 pub(super) async fn examine(
     check: KeyCheck,
+    has_record: bool,
     settings: &Settings,
     dialer: &Dialer,
 ) -> Result<Examination, String> {
@@ -57,14 +63,14 @@ pub(super) async fn examine(
     let candidate = Candidate { settings: placement, rules, servers: members.clone() };
     let configured = candidate.clone();
     let places = spawn_blocking(|| Places::new(candidate)).await.map_err(|error| error.to_string())?;
-    let mut tally = Tally::default();
+    let mut tally = Tally { has_record, ..Tally::default() };
     for server in servers.iter().filter(|server| !is_only_server(server)) {
         let mut scanner = Scanner::new(server, settings, dialer);
         for &database in server.keys.keys() {
             tally.scan(&mut scanner, server, database, &places).await?;
         }
     }
-    let Tally { examined, strays, sample, has_skipped_keys } = tally;
+    let Tally { examined, strays, sample, has_skipped_keys, .. } = tally;
     let hints = spawn_blocking(move || describe_sample(&configured, &sample, has_skipped_keys));
     let hints = hints.await.map_err(|error| error.to_string())?;
     let misplaced = strays.first().map(|stray| {
@@ -73,7 +79,7 @@ pub(super) async fn examine(
             strays.len()
         )
     });
-    Ok(Examination { misplaced, strays: (!has_skipped_keys).then_some(strays) })
+    Ok(Examination { misplaced, strays, has_skipped_keys })
 }
 
 impl Tally {
@@ -92,15 +98,24 @@ impl Tally {
             for key in &page.keys {
                 let home = places.server_of(database, key);
                 if home != Some(&server.id) {
+                    let is_of_ring = places.is_at_edge_of(&server.id, database, key);
                     let server = server.id.clone();
-                    self.strays.insert(Stray { server, database, key: key.clone(), home: home.cloned() });
+                    self.strays.insert(Stray {
+                        server,
+                        database,
+                        key: key.clone(),
+                        home: home.cloned(),
+                        is_of_ring,
+                    });
                 }
             }
             if sample.len() < SAMPLE_KEYS {
                 sample.extend(page.keys);
             }
             let Some(next) = page.next_cursor else { break };
-            if self.strays.len() > STRAYS_MAX.min(STRAYS_OF_ANY_SHARE + self.examined / 100) {
+            let is_placement_wrong =
+                !self.has_record && self.strays.len() > STRAYS_OF_ANY_SHARE + self.examined / 100;
+            if is_placement_wrong || self.strays.len() > STRAYS_MAX {
                 self.has_skipped_keys = true;
                 break;
             }

@@ -13,6 +13,9 @@ use super::strays::{self, Examination, Stray};
 use crate::options::RedisOptions;
 use crate::service::Shared;
 
+const MAY_BE_BUILT: &str = "a script finds its built keys at their places only with a group in `redis.together`; add \
+                            `--allow-scripts` after the steps in docs/guide/redis-moves.md, or if no script builds keys";
+
 /// What a proxy would find at its start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Survey {
@@ -27,8 +30,10 @@ pub struct Survey {
 pub enum StrayKeys {
     /// They are counted. The text is the command that would move them.
     Report(String),
-    /// They are moved to their places.
+    /// They are moved to their places, unless a script may have built one of them.
     Move,
+    /// They are moved to their places in any case.
+    MoveAny,
 }
 
 /// Asks the servers of a list what they hold, and whether these settings find their keys.
@@ -67,7 +72,7 @@ pub async fn survey(
             };
             keys.examine(stray_keys).await
         }
-        None if *stray_keys == StrayKeys::Move => {
+        None if !matches!(stray_keys, StrayKeys::Report(_)) => {
             let remedy = "wait for the end of the move, or take it back";
             Err(Finding::problem(
                 Code::KeysMoving,
@@ -98,8 +103,8 @@ struct StoredKeys<'a> {
 impl StoredKeys<'_> {
     async fn examine(&self, stray_keys: &StrayKeys) -> Result<String, Box<Finding>> {
         let Driver { settings, dialer, .. } = self.driver;
-        let examination = strays::examine(self.check.clone(), settings, dialer).await;
-        let Examination { misplaced, strays } = examination.map_err(|problem| {
+        let examination = strays::examine(self.check.clone(), self.version.is_some(), settings, dialer).await;
+        let Examination { misplaced, strays, has_skipped_keys } = examination.map_err(|problem| {
             Finding::problem(Code::NotPlaced, Subject::Pool, problem, "let the proxy's user send `SCAN`")
         })?;
         let Some(misplaced) = misplaced else {
@@ -112,16 +117,22 @@ impl StoredKeys<'_> {
         };
         // A cache would serve outdated values, and a server outside the layout may have the keys of another application.
         let is_at_member = |stray: &Stray| self.check.members.iter().any(|member| member.id == stray.server);
-        let movable = strays.filter(|strays| !settings.is_cache && strays.iter().all(is_at_member));
-        Err(Box::new(match (stray_keys, movable) {
-            (StrayKeys::Move, Some(strays)) => return self.bring_home(&strays).await,
-            (StrayKeys::Move, None) => {
-                let remedy = "`--move` moves only a few keys between the servers of the layout, and none of a cache; \
-                              correct the placement, or see docs/guide/redis-moves.md";
+        let may_be_placed_wrongly = has_skipped_keys && self.version.is_none();
+        let is_movable = !settings.is_cache && !may_be_placed_wrongly && strays.iter().all(is_at_member);
+        if is_movable
+            && *stray_keys == StrayKeys::Move
+            && let Some(stray) = strays.iter().find(|stray| !stray.is_of_ring)
+        {
+            let fault = format!("{misplaced}; nothing has moved, because a script may have built {stray}");
+            return Err(Finding::problem(Code::MisplacedKeys, Subject::Pool, fault, MAY_BE_BUILT).into());
+        }
+        Err(Box::new(match stray_keys {
+            StrayKeys::Report(command) => self.report(misplaced, is_movable.then_some(command)),
+            _ if is_movable => return self.bring_home(&strays, has_skipped_keys).await,
+            _ => {
+                let remedy = "`--move` moves no keys of a cache, none from a server outside the layout, and only a few \
+                              before the first start; correct the placement, or start a proxy, and see `ringway status`";
                 Finding::problem(Code::MisplacedKeys, Subject::Pool, misplaced, remedy)
-            }
-            (StrayKeys::Report(command), movable) => {
-                self.report(misplaced, movable.map(|_| command.as_str()))
             }
         }))
     }
@@ -150,7 +161,7 @@ impl StoredKeys<'_> {
         Finding::warning(Code::MisplacedKeys, Subject::Pool, misplaced, remedy)
     }
 
-    async fn bring_home(&self, strays: &BTreeSet<Stray>) -> Result<String, Box<Finding>> {
+    async fn bring_home(&self, strays: &BTreeSet<Stray>, has_more: bool) -> Result<String, Box<Finding>> {
         let Driver { settings, dialer, .. } = self.driver;
         let problem =
             |fault, remedy| Box::new(Finding::problem(Code::MisplacedKeys, Subject::Pool, fault, remedy));
@@ -159,7 +170,12 @@ impl StoredKeys<'_> {
         let conflicts = conflicts
             .map_err(|fault| problem(fault, "no key is lost; remove the cause, and run the command again"))?;
         let moved = format!("{} keys have moved to their places", strays.len() - conflicts.len());
-        let Some(first) = conflicts.first() else { return Ok(moved) };
+        let Some(first) = conflicts.first() else {
+            return match has_more {
+                true => Err(problem(format!("{moved}, and more are left"), "run the command again")),
+                false => Ok(moved),
+            };
+        };
         let fault = format!(
             "{moved}, and the places of {} have another value, such as that of {first}",
             conflicts.len()

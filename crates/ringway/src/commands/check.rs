@@ -120,6 +120,7 @@ pub(crate) fn run(args: &CheckArgs) -> Result<ExitCode, Failure> {
 
 fn stray_keys(args: &CheckArgs, file: &Path) -> StrayKeys {
     match args.moves_keys {
+        true if args.allow_scripts => StrayKeys::MoveAny,
         true => StrayKeys::Move,
         false => {
             StrayKeys::Report(format!("ringway check --servers --move {}", quoted(&file.to_string_lossy())))

@@ -14,13 +14,11 @@ const SEEDS_WITH_MOVES: u64 = 200;
 const SEEDS_WITH_READERS: u64 = 80;
 /// Mutants that fail in only one of some hundred schedules, each with such a seed. If a change of the schedules makes one
 /// pass, find another seed by a run with more of them.
-const RARE_FAILURES: [(RedisMutant, u64); 6] = [
+const RARE_FAILURES: [(RedisMutant, u64); 4] = [
     (RedisMutant::GreetingIgnoresEdition, 478),
-    (RedisMutant::MoveCleansUpAfterRollback, 230),
-    (RedisMutant::MoveCleansUpWithoutTarget, 230),
-    (RedisMutant::MoveIgnoresReplicas, 611),
-    (RedisMutant::MoveIgnoresToken, 494),
-    (RedisMutant::MoveServesOldCopiesOfCache, 302),
+    (RedisMutant::MoveCleansUpAfterRollback, 356),
+    (RedisMutant::MoveIgnoresReplicas, 957),
+    (RedisMutant::MoveIgnoresToken, 354),
 ];
 
 #[test]
