@@ -21,39 +21,42 @@ fn commit_needs_a_flag_for_a_script_that_builds_keys_outside_a_group() {
 
     proxy.reload(&config(&servers, "", PATIENT));
     let digest = proxy.offered_digest("r3 is new");
-    proxy.wait_for_status("which the move would leave behind: write `together: [\"dramatiq*\"]`");
+    proxy.wait_for_status("which the move could leave behind: write `together: [\"dramatiq*\"]`");
     let commit = ["commit", &digest, "--move", "--admin", &proxy.admin];
     assert_has(&refused(&commit), "`--allow-scripts`");
     proxy.operate(&["commit", &digest, "--move", "--allow-scripts"]);
 }
 
 #[test]
-fn built_keys_of_one_server_follow_their_new_group_through_two_moves_without_a_flag() {
+fn built_keys_follow_their_new_group_which_needs_no_flag_in_the_next_move() {
     let servers = three_servers();
     let proxy = RedisProxy::in_front_of(&servers[..1]);
     let push_to_each_queue = || proxy.client().call_each(0..20, &format!("{PUSH} dramatiq queue#"));
     assert_eq!(push_to_each_queue(), ["1"; 20]);
-    for (count, length) in [(2, "2"), (3, "3")] {
-        proxy.begin_move(&config(&servers[..count], "together: ['dramatiq*']", PATIENT));
+    for (count, flags, length) in [(2, &["--allow-scripts"][..], "2"), (3, &[], "3")] {
+        proxy.begin_move_with(&config(&servers[..count], "together: ['dramatiq*']", PATIENT), flags);
         proxy.finish_move();
         assert_eq!(push_to_each_queue(), [length; 20]);
     }
 }
 
 #[test]
-fn commit_needs_a_flag_unless_one_group_has_all_known_prefixes_of_a_script() {
+fn commit_needs_a_flag_if_the_group_of_a_script_is_unproven_or_lacks_keys() {
+    const GROUP: &str = "together: ['app:mail*']";
+    let servers = three_servers();
     let calls = [
-        r#"EVAL "return redis.call('INCR', ARGV[1])" 0 counter"#.to_owned(),
-        r#"EVAL "return redis.call('INCR', 'job:' .. ARGV[1])" 1 app:mail 7"#.to_owned(),
-        format!("{PUSH} app:mail 7; {PUSH} app:sms 7"),
+        r#"EVAL "return redis.call('INCR', ARGV[1])" 0 counter#"#,
+        r#"EVAL "return redis.call('INCR', ARGV[1])" 1 app:mail job_#"#,
+        r#"EVAL "return redis.call('INCR', KEYS[1] .. ARGV[1])" 1 app:sms #"#,
     ];
-    for call in calls {
-        let servers = [RedisServer::start(), RedisServer::start()];
-        let proxy = RedisProxy::in_front_of(&servers[..1]);
-        proxy.client().call(&call);
-        proxy.reload(&config(&servers, "together: ['app:mail*']", PATIENT));
-        let digest = proxy.offered_digest("r2 is new");
-        assert_has(&refused(&["commit", &digest, "--move", "--admin", &proxy.admin]), "`--allow-scripts`");
+    for (call, count) in calls.into_iter().flat_map(|call| [(call, 1), (call, 2)]) {
+        servers.iter().for_each(|server| _ = server.client().call("FLUSHALL"));
+        let proxy = RedisProxy::start(&config(&servers[..count], GROUP, PATIENT));
+        proxy.client().call_each(0..40, call);
+        proxy.reload(&config(&servers, GROUP, PATIENT));
+        let digest = proxy.offered_digest("r3 is new");
+        let commit = ["commit", &digest, "--move", "--delete-hidden", "--admin", &proxy.admin];
+        assert_has(&refused(&commit), "`--allow-scripts`");
     }
 }
 

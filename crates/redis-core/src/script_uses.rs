@@ -1,8 +1,10 @@
 //! The scripts in use that may build keys.
 //!
 //! A built key is stored at the server that runs the script, whatever its own place is. A move follows the places, so it
-//! parts the two. A script is safe if one group of `redis.together` has all prefixes that the proxy knows of a call: that
-//! of its declared keys, and those in its text. A hash tag and a whole database are safe, too.
+//! parts the two. A whole database and a hash tag prevent that, and so does a group of `redis.together` that has all keys.
+//!
+//! No text proves that a group has all keys. But on several servers, the keys that it lacks become hidden ones. So a group
+//! counts for a move only if it has been in force there, and if the preview finds no hidden key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -93,25 +95,28 @@ impl ScriptUses {
         self.0.contains_key(name)
     }
 
-    /// The known scripts with declared keys that were first called at this time or later, and are unsafe under these rules.
+    /// The known scripts with declared keys that were first called at this time or later, and lack a group in these rules.
     pub(crate) fn ungrouped_since(&self, since: Duration, rules: &KeyRules) -> Option<Suspects> {
         self.suspects(rules, |script, kind, prefix| {
             let is_recent = script.literal_prefixes.is_some() && script.first_called_at >= since;
-            is_recent && !prefix.is_empty() && !script.is_safe(rules, kind, prefix)
+            is_recent && !prefix.is_empty() && !script.is_grouped(rules, kind, prefix)
         })
     }
 
     /// The scripts that a move may part from their keys.
-    pub(crate) fn parted_by(&self, plan: &Plan) -> Option<Suspects> {
+    pub(crate) fn parted_by(&self, plan: &Plan, has_hidden_keys: bool) -> Option<Suspects> {
         if plan.replaces_only_server() || plan.pairs().next().is_none() {
             return None;
         }
         let [former, next] = plan.placements.each_ref().map(|placement| &placement.rules);
-        // On a single server, every built key is at its place.
         let had_one_server = plan.placements[0].layout.servers.len() == 1;
         self.suspects(next, |script, kind, prefix| {
-            let was_safe = had_one_server || script.is_safe(former, kind, prefix);
-            !was_safe || !script.is_safe(next, kind, prefix)
+            let was_whole = had_one_server || !former.is_spread(kind.database);
+            let is_whole = !next.is_spread(kind.database);
+            let has_proven_group = !was_whole && !has_hidden_keys && script.is_grouped(former, kind, prefix);
+            let moves_whole =
+                (was_whole && is_whole) || (has_proven_group && script.is_grouped(next, kind, prefix));
+            !moves_whole
         })
     }
 
@@ -134,7 +139,7 @@ impl ScriptUses {
                 script.prefixes.iter().filter(|(kind, prefix)| is_suspect(script, kind, prefix))
             {
                 is_named = true;
-                if !script.is_safe(rules, kind, prefix) {
+                if !script.is_grouped(rules, kind, prefix) {
                     suspects.groups.extend(script.group_for(prefix));
                 }
             }
@@ -162,7 +167,8 @@ impl ScriptUse {
         }
     }
 
-    fn is_safe(&self, rules: &KeyRules, kind: &KeyKind, prefix: &[u8]) -> bool {
+    /// Whether a whole database or one group has the keys with this prefix, and those that the text names.
+    fn is_grouped(&self, rules: &KeyRules, kind: &KeyKind, prefix: &[u8]) -> bool {
         if !rules.is_spread(kind.database) {
             return true;
         }
@@ -171,11 +177,12 @@ impl ScriptUse {
         group.is_some() && literal_prefixes.all(|literal| rules.group_of_prefix(literal.as_bytes()) == group)
     }
 
-    /// The setting that would make this script safe for keys with a prefix.
+    /// The setting that would group this script's keys with a prefix.
     fn group_for(&self, prefix: &[u8]) -> Option<String> {
-        let mut patterns = BTreeSet::from_iter(prefix_pattern(prefix));
+        // Without a key that matches it, a group would not take the script along.
+        let mut patterns = BTreeSet::from([prefix_pattern(prefix)?]);
         patterns.extend(self.literal_prefixes.iter().flatten().map(|literal| format!("{literal}*")));
-        (!patterns.is_empty()).then(|| format!("`{}`", together_setting(patterns.iter().map(String::as_str))))
+        Some(format!("`{}`", together_setting(patterns.iter().map(String::as_str))))
     }
 }
 
@@ -203,10 +210,12 @@ impl Suspects {
     /// What keeps such keys together.
     pub(crate) fn remedy(&self) -> String {
         let groups: Vec<&str> = self.groups.iter().take(NAMED_MAX).map(String::as_str).collect();
+        let rule = "each needs a whole database, or one group in `redis.together` that matches all its keys, and a declared \
+                    key or an argument of each call";
         match groups.as_slice() {
-            [] => "each needs a group in `redis.together` that matches all its keys".to_owned(),
+            [] => rule.to_owned(),
             _ => format!(
-                "write {} in `redis`, and add patterns for any further built keys",
+                "write {} in `redis`, and add further patterns if needed: {rule}",
                 groups.join(" and ")
             ),
         }
@@ -244,8 +253,8 @@ mod tests {
         is_new
     }
 
-    fn is_safe(uses: &ScriptUses, rules: &KeyRules) -> bool {
-        uses.suspects(rules, |script, kind, prefix| !script.is_safe(rules, kind, prefix)).is_none()
+    fn is_grouped(uses: &ScriptUses, rules: &KeyRules) -> bool {
+        uses.suspects(rules, |script, kind, prefix| !script.is_grouped(rules, kind, prefix)).is_none()
     }
 
     #[test]
@@ -270,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn script_is_never_safe_if_any_of_its_calls_has_a_key_outside_the_groups() {
+    fn script_is_never_grouped_if_any_of_its_calls_has_a_key_outside_the_groups() {
         let keys = ["app:mail:1", "app:mail:2", "app:sms", "apple", "other:1", "7", ""];
         let layouts = [
             rules(&[]),
@@ -279,7 +288,7 @@ mod tests {
             rules(&[&["app:mail*", "other:*"]]),
             rules(&[&["app*"], &["other:*"]]),
         ];
-        let mut safe_count = 0;
+        let mut grouped_count = 0;
         for order in 0..keys.len().pow(3) {
             let called = [0, 1, 2].map(|digit| keys[order / keys.len().pow(digit) % keys.len()]);
             for (at_call, judged) in
@@ -289,17 +298,25 @@ mod tests {
                 called.iter().for_each(|key| _ = note(&mut uses, "script", key, at_call, &[]));
                 let has_groups = called.iter().all(|key| judged.group_of(key.as_bytes()).is_some());
                 assert!(
-                    has_groups || !is_safe(&uses, judged),
+                    has_groups || !is_grouped(&uses, judged),
                     "{called:?} under {at_call:?}, and {judged:?}"
                 );
                 assert!(
-                    !has_groups || at_call != judged || is_safe(&uses, judged),
+                    !has_groups || at_call != judged || is_grouped(&uses, judged),
                     "{called:?} under {judged:?}"
                 );
-                safe_count += usize::from(is_safe(&uses, judged));
+                grouped_count += usize::from(is_grouped(&uses, judged));
             }
         }
-        assert!(safe_count > 100);
+        assert!(grouped_count > 100);
+    }
+
+    #[test]
+    fn no_group_is_advised_for_a_script_that_no_key_would_take_along() {
+        let mut uses = ScriptUses::default();
+        note(&mut uses, "a", "", &rules(&[]), &["app:".to_owned()]);
+        let suspects = uses.suspects(&rules(&[]), |_, _, _| true).unwrap();
+        assert!(suspects.remedy().starts_with("each needs a whole database"));
     }
 
     #[test]

@@ -32,6 +32,8 @@ pub struct Preview {
     incoming: BTreeMap<String, [u64; 2]>,
     /// The hidden keys that would be deleted, because they would become visible.
     leftovers: u64,
+    /// The sample has a key on another server than its place.
+    pub(crate) has_hidden_keys: bool,
     largest: Vec<(Reverse<u64>, Vec<u8>)>,
     /// The bytes that must switch at once: those of a partition, or all of an only server.
     together: BTreeMap<u32, u64>,
@@ -40,7 +42,17 @@ pub struct Preview {
 impl Preview {
     pub(crate) fn new(plan: &Arc<Plan>, servers: Vec<KeyCounts>) -> Self {
         let (obstacle, examined, incoming, leftovers, largest, together) = Default::default();
-        Self { plan: Arc::clone(plan), servers, obstacle, examined, incoming, leftovers, largest, together }
+        Self {
+            plan: Arc::clone(plan),
+            servers,
+            obstacle,
+            examined,
+            incoming,
+            leftovers,
+            has_hidden_keys: false,
+            largest,
+            together,
+        }
     }
 
     /// Each source with each of its targets. A target must take the dumps of its source.
@@ -67,7 +79,10 @@ impl Preview {
                         if *bytes < RARE_KEY_BYTES { scale(*bytes) } else { *bytes };
                     self.largest.push((Reverse(*bytes), key.clone()));
                 }
-                [former, next] => leftovers += u64::from(former != server && next == server),
+                [former, next] => {
+                    self.has_hidden_keys |= former != server;
+                    leftovers += u64::from(former != server && next == server);
+                }
             }
         }
         for (target, [keys, common_bytes, rare_bytes]) in leaving {
@@ -80,7 +95,7 @@ impl Preview {
     }
 
     /// The estimated number of hidden keys that the targets would delete.
-    pub(crate) fn hidden_keys(&self) -> u64 {
+    pub(crate) fn deleted_keys(&self) -> u64 {
         rounded(self.leftovers)
     }
 

@@ -197,17 +197,17 @@ impl Supervisor {
         }
         if let Some(suspects) = self.parted_scripts().filter(|_| !options.allows_scripts) {
             return Err(format!(
-                "{}, and the move would leave such keys behind; add `--allow-scripts` after the steps in \
+                "{}, and the move could leave such keys behind; add `--allow-scripts` after the steps in \
                  docs/guide/redis-moves.md",
                 suspects.fault()
             ));
         }
         let Some((preview, _)) = &self.moves.preview else { return Ok(plan) };
-        if preview.hidden_keys() > 0 && !options.gives_up_hidden_keys() {
+        if preview.deleted_keys() > 0 && !options.gives_up_hidden_keys() {
             return Err(format!(
                 "the move would delete about {} hidden keys at its targets; `ringway check --servers` shows how to keep \
                  them, and `--delete-hidden` gives them up",
-                preview.hidden_keys()
+                preview.deleted_keys()
             ));
         }
         let limit = options.hold_max.unwrap_or(MoveOptions::HOLD_MAX_DEFAULT);
@@ -225,7 +225,8 @@ impl Supervisor {
 
     /// The scripts that the proposed move may part from their keys.
     fn parted_scripts(&self) -> Option<Suspects> {
-        self.usage.scripts.parted_by(self.moves.proposal.as_ref()?)
+        let has_hidden_keys = self.moves.preview.as_ref().is_some_and(|(preview, _)| preview.has_hidden_keys);
+        self.usage.scripts.parted_by(self.moves.proposal.as_ref()?, has_hidden_keys)
     }
 
     /// The servers that would give or get keys. The error says why one of them cannot.
@@ -278,11 +279,11 @@ impl Supervisor {
         };
         let (amount, details) =
             preview.map_or(("the keys".to_owned(), String::new()), |it| (it.amount(), it.details()));
-        let has_hidden_keys = preview.is_some_and(|it| it.hidden_keys() > 0);
+        let has_hidden_keys = preview.is_some_and(|it| it.deleted_keys() > 0);
         let hidden = if has_hidden_keys && eviction.is_empty() { " --delete-hidden" } else { "" };
         let scripts = match (self.parted_scripts(), self.usage.scripts.grouped_in(plan)) {
             (Some(suspects), _) => format!(
-                "; {}, which the move would leave behind: {}; the commit needs `--allow-scripts`, after the steps in \
+                "; {}, which the move could leave behind: {}; the commit needs `--allow-scripts`, after the steps in \
                  docs/guide/redis-moves.md",
                 suspects.fault(),
                 suspects.remedy()
