@@ -52,6 +52,10 @@ pub fn delays_arrivals() -> bool {
     SATURATED_AT.get().is_some_and(|at| clock::now() < at + AFTERMATH_TIME)
 }
 
+pub(crate) fn note_saturation(at: Instant) {
+    SATURATED_AT.set(Some(at));
+}
+
 /// How a round has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RoundEnd {
@@ -261,7 +265,7 @@ impl Intake {
         let is_saturated = now >= time.start + SATURATION_TIME;
         if is_saturated {
             self.counters.saturated_micros.add((now - time.end).as_micros() as u64);
-            SATURATED_AT.set(Some(now));
+            note_saturation(now);
         }
         time.end = now;
         IS_SATURATED.set(is_saturated);
