@@ -70,7 +70,7 @@ fn caches_and_replica_reads_keep_their_bounds_through_faults_and_moves() {
 /// A script invents a refusal just before a demotion; servers lose their data while a move is paused.
 #[test]
 fn rare_redis_moves_keep_every_invariant() {
-    for seed in [4051, 5144, 8664] {
+    for seed in [2377, 4051, 5144, 8664] {
         assert_eq!(run_with_moves(seed, Trace::Off).violation, None, "seed {seed}");
     }
 }

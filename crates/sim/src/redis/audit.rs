@@ -312,6 +312,7 @@ impl World {
         };
         let result = match (delivery, kind) {
             (Delivery::Failed(Failure::Unknown(_)), _) => Result::Unknown,
+            (Delivery::Failed(_), _) if self.is_behind_believed_lie(number) => Result::Unknown,
             (_, Kind::Lie) if reply.is_refusal_of_replica() && executed_by.is_some() => Result::Acknowledged,
             _ if reply.is_error() => Result::Refused,
             (_, Kind::Read | Kind::ReadByScript) => Result::Found(reply.text().and_then(number_in)),
@@ -348,6 +349,19 @@ impl World {
         });
         self.audit_order(number, result);
         self.audit_service(number, result, reply);
+    }
+
+    /// Whether a former primary has executed a command, in or behind a script whose invented refusal no client has got.
+    /// The server has told its role only as a replica, so the link takes all these commands for unsent.
+    fn is_behind_believed_lie(&self, number: usize) -> bool {
+        let Command { executed_by, proxy, sent_at, .. } = self.audit.commands[number];
+        let is_demoted = executed_by.is_some_and(|(host, ..)| self.shards[host / 2].primary != host);
+        let is_lie_before = |lie: &Command| {
+            (lie.kind, lie.proxy, lie.executed_by) == (Kind::Lie, proxy, executed_by)
+                && lie.sent_at <= sent_at
+                && matches!(lie.result, None | Some(Result::Unknown))
+        };
+        is_demoted && self.audit.commands[..=number].iter().any(is_lie_before)
     }
 
     /// A transaction that gets nil is never executed.
