@@ -22,7 +22,7 @@ pub enum Place {
     Home,
 }
 
-/// What has become of a key.
+/// The result for one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Arrival {
     /// Only its own server has the key, or the key has expired.

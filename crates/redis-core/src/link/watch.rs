@@ -141,8 +141,10 @@ impl<R: Recipient> Link<R> {
 
     /// Gives the watch up if a key has left this server, or fails the transaction if one of its own keys has.
     pub(super) fn follow_keys(&mut self, table: &CommandTable, is_at_server: impl Fn(&[u8]) -> bool) {
-        let Some(watch) = self.watch.as_ref().filter(|_| self.has_confirmed_watch()) else { return };
-        if !watch.keys.iter().all(|key| is_at_server(key)) {
+        if !self.has_confirmed_watch() {
+            return;
+        }
+        if !self.watch.iter().flat_map(|watch| &watch.keys).all(|key| is_at_server(key)) {
             return self.lose_watch(WatchLoss::Moved);
         }
         let has_foreign_key = |waiter: &Waiter<R>, commands: &[u8]| {

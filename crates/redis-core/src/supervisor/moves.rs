@@ -195,7 +195,9 @@ impl Supervisor {
                 server.name()
             ));
         }
-        if let Some(suspects) = self.parted_scripts().filter(|_| !options.allows_scripts) {
+        if !options.allows_scripts
+            && let Some(suspects) = self.parted_scripts()
+        {
             return Err(format!(
                 "{}, and the move could leave such keys behind; add `--allow-scripts` after the steps in \
                  docs/guide/redis-moves.md",

@@ -538,7 +538,9 @@ impl Session {
     }
 
     fn answer_as(&mut self, origin: Origin, call: Option<Call<'_>>, reply: &[u8]) -> Progress {
-        if let Some(call) = call.filter(|_| reply == write::CROSSSLOT) {
+        if reply == write::CROSSSLOT
+            && let Some(call) = call
+        {
             self.count_crossslot(call);
         }
         let command = call.map(|call| call.command);

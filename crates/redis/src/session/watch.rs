@@ -36,7 +36,7 @@ pub(super) struct SentWatch {
     bytes: usize,
 }
 
-/// What has become of the watched keys when `EXEC` arrives.
+/// The state of the watched keys when `EXEC` arrives.
 pub(super) enum WatchEnd {
     /// The server with this index watches them for this link.
     Intact(usize, OwnLink),

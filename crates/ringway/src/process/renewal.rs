@@ -54,7 +54,10 @@ impl<T: Clone + PartialEq> Renewal<T> {
 
     /// The error that [`Self::end`] has returned, while it lasts.
     pub(super) fn logged_problem(&self) -> Option<&str> {
-        self.last.as_ref()?.as_ref().err().filter(|_| self.is_logged).map(String::as_str)
+        match &self.last {
+            Some(Err(error)) if self.is_logged => Some(error),
+            _ => None,
+        }
     }
 
     /// Why the files cannot be used, once that is worth a warning.
