@@ -67,10 +67,11 @@ fn caches_and_replica_reads_keep_their_bounds_through_faults_and_moves() {
     assert_all_hold(("redis-reads", run_with_readers), SEEDS_WITH_READERS, &events);
 }
 
-/// A script invents a refusal just before a demotion; servers lose their data while a move is paused.
+/// A script invents a refusal just before a demotion; servers lose their data while a move is paused; a take-back meets a
+/// busy target; a switch takes a script to a server that has lost it.
 #[test]
 fn rare_redis_moves_keep_every_invariant() {
-    for seed in [2377, 4051, 5144, 8664] {
+    for seed in [2377, 4051, 5144, 8664, 8788, 9376] {
         assert_eq!(run_with_moves(seed, Trace::Off).violation, None, "seed {seed}");
     }
 }

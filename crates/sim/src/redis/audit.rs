@@ -419,8 +419,12 @@ impl World {
         if reply.0.starts_with(b"-NOSCRIPT") {
             // Each link learns of a flush by itself, and the other database has links of its own.
             let has_own_link = self.audit.commands[number].key.starts_with(OTHER_DATABASE);
-            let is_news =
-                has_own_link || at <= *self.audit.knows_of_flush.entry((proxy, shard)).or_insert(self.now);
+            // A switch may have taken the command to another server.
+            let server =
+                self.proxies[proxy].route(self.audit.commands[number].key.as_bytes()).unwrap_or(shard);
+            let mut is_news_at =
+                |server| at <= *self.audit.knows_of_flush.entry((proxy, server)).or_insert(self.now);
+            let is_news = has_own_link || is_news_at(shard) || is_news_at(server);
             let is_unavoidable = self.audit.flushed_at.is_some() && is_news;
             return self.check(is_unavoidable, Invariant::Recovery, || {
                 format!("#{number} gets NOSCRIPT for a known script")

@@ -443,6 +443,9 @@ impl World {
                 .list(database_of(key.as_bytes()), key.as_bytes())
         };
         let owner = |key: &str| self.scheme_in_force().owner(key.as_bytes(), members.iter().copied());
+        // A server that copies a large key looks as if it were away.
+        let may_keep_copies =
+            moves.was_turned && (moves.trouble != Trouble::None || self.pressure.has_large_keys());
         let mut wrong = Vec::new();
         for (stored, deleted) in (0..STORED_KEYS).map(|number| (stored_key(number), deleted_key(number))) {
             let is_there = !list(owner(&stored), &stored).is_empty();
@@ -453,10 +456,7 @@ impl World {
                     wrong.push(format!("{stored} is lost"))
                 }
                 Some(Some(true)) if is_there && !has_lost_writes => wrong.push(format!("{stored} is back")),
-                _ if has_copy
-                    && !has_lost_writes
-                    && (moves.trouble == Trouble::None || !moves.was_turned) =>
-                {
+                _ if has_copy && !has_lost_writes && !may_keep_copies => {
                     wrong.push(format!("{stored} was not cleaned up"))
                 }
                 _ => {}

@@ -44,6 +44,10 @@ impl Pressure {
         Duration::from_secs(if self.large_keys.is_empty() { 0 } else { 20 })
     }
 
+    pub(super) fn has_large_keys(&self) -> bool {
+        !self.large_keys.is_empty()
+    }
+
     pub(super) fn note_order(&mut self) {
         self.copies.clear();
     }
