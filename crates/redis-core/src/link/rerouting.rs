@@ -35,16 +35,19 @@ pub fn route_again(
     (table, former): (&CommandTable, Option<usize>),
     server_of: impl Fn(&[u8]) -> usize,
 ) -> Option<usize> {
-    let (mut servers, mut is_routable, mut has_only_harmless) = (BTreeSet::new(), true, true);
+    let mut servers = BTreeSet::new();
+    let mut is_routable = true;
+    let mut has_only_harmless = true;
     request::for_each(commands, |request| {
-        let (command, mut has_key) = (table.find(request), false);
-        command.inspect(|command| {
+        let command = table.find(request);
+        let mut has_key = false;
+        if let Some(command) = command {
             command.for_each_key(request, |key| {
                 servers.insert(server_of(key));
                 // The script that flushes a server names the record.
                 has_key = key != record::KEY.as_bytes();
             });
-        });
+        }
         let is_frame = request.has_word(0, "MULTI") || request.has_word(0, "EXEC");
         let is_harmless = command.is_some_and(|command| match command.action {
             Action::Servers(kind) => !matches!(kind, ServerCommand::FlushAll | ServerCommand::FlushDb),
@@ -58,5 +61,8 @@ pub fn route_again(
         }
         is_routable &= is_frame || (has_key && command.is_some_and(|command| !command.has_hidden_keys));
     });
-    servers.pop_first().filter(|_| is_routable && servers.is_empty()).or(former.filter(|_| has_only_harmless))
+    if is_routable && servers.len() == 1 {
+        return servers.pop_first();
+    }
+    if has_only_harmless { former } else { None }
 }

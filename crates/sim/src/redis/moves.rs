@@ -304,7 +304,10 @@ impl World {
 
     /// Sees each key that a server deletes.
     pub(super) fn audit_hidden_key(&mut self, host: usize, key: &[u8]) {
-        let Some(moves) = self.moves.as_ref().filter(|_| key.starts_with(HIDDEN_PREFIX.as_bytes())) else {
+        if !key.starts_with(HIDDEN_PREFIX.as_bytes()) {
+            return;
+        }
+        let Some(moves) = &self.moves else {
             return;
         };
         let is_given_up =
