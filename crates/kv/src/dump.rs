@@ -396,7 +396,7 @@ impl DumpCursor {
         let is_replicated = heads.name() == REPLICA_HEADS.name();
         let Some(heads) = open_if_exists(txn, heads)? else { return Ok(None) };
         let end = end.map_or(Bound::Unbounded, Bound::Excluded);
-        for row in heads.range::<&[u8]>((Bound::Excluded(after), end))? {
+        for row in heads.range((Bound::Excluded(after), end))? {
             let (head_key, record) = row?;
             let head_key = head_key.value();
             if !is_replicated && split_head_key(head_key).is_some_and(|(of, _)| self.left_out.contains(&of)) {

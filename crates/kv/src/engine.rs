@@ -8,13 +8,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use redb::{
-    Builder, Database, ReadTransaction, ReadableDatabase, ReadableTableMetadata, TableDefinition,
-    WriteTransaction,
+    Builder, Database, ReadTransaction, ReadableDatabase, ReadableTable, ReadableTableMetadata,
+    TableDefinition, WriteTransaction,
 };
 use ringway_topology::StoreId;
 use thiserror::Error;
 
-use crate::disk::{Disk, DiskFile, is_full};
+use crate::disk::{Disk, DiskCapacity};
+use crate::disk_file::{DiskFile, is_full};
 use crate::record::{FORMAT, FORMAT_WITH_LOG, Totals};
 use crate::replica::{ACCEPTORS, META_WAL, open_if_exists};
 
@@ -222,6 +223,30 @@ impl Engine {
         &self.disk
     }
 
+    /// Measures the disk, and returns which writes it can take. Only the thread that writes may call this.
+    pub(crate) fn check_disk(&self) -> DiskCapacity {
+        self.disk.sample();
+        if self.disk.meter.is_measurement_due()
+            && let Ok((_, snapshot)) = self.snapshot()
+        {
+            self.disk.meter.begin_measurement(snapshot);
+        }
+        self.disk.check_capacity()
+    }
+
+    /// Trims the end of the file if that is [due](crate::space::SpaceLedger::is_trim_due). Returns whether the database
+    /// was reopened for that.
+    pub(crate) fn trim_if_due(&self) -> Result<bool, String> {
+        if !self.disk.meter.ledger().is_trim_due() {
+            return Ok(false);
+        }
+        tracing::debug!("the database is reopened, so that values use its free pages first");
+        self.reopen()?;
+        self.disk.sample();
+        self.disk.meter.ledger().record_trim();
+        Ok(true)
+    }
+
     /// Refuses a database that holds data of the other kind of ownership.
     pub(crate) fn check_ownership(&self) -> Result<(), OpenError> {
         let wanted = self.ownership;
@@ -311,14 +336,32 @@ impl Engine {
 
     /// Reopens the database after a failure. Readers wait. Everything that was durable is there again.
     pub(crate) fn reopen(&self) -> Result<(), String> {
+        self.reopen_in(&mut self.database.write().unwrap_or_else(PoisonError::into_inner)).map(drop)
+    }
+
+    /// Runs `work` on a database that has no snapshots, while readers wait. The outer error: the database cannot be
+    /// reopened.
+    pub(crate) fn with_exclusive_database<T>(
+        &self,
+        work: impl FnOnce(&mut Database) -> Result<T, EngineError>,
+    ) -> Result<Result<T, EngineError>, String> {
         let mut guard = self.database.write().unwrap_or_else(PoisonError::into_inner);
-        // The old database must be dropped first: a drop writes to the file, or tries to.
-        drop(guard.take());
+        let database = self.reopen_in(&mut guard)?;
+        let outcome = catch_engine_panic(|| work(database));
+        // This clears a failure. Closing also records the free pages, so that a start after a crash stays quick.
+        self.reopen_in(&mut guard)?;
+        Ok(outcome.unwrap_or_else(|panicked| Err(EngineError::Failed(panicked.to_string()))))
+    }
+
+    fn reopen_in<'slot>(&self, slot: &'slot mut Option<Database>) -> Result<&'slot mut Database, String> {
+        if let Some(old) = slot.take() {
+            // After a failure, closing fails too. Opening then repairs the file.
+            let _ = close_database(old);
+        }
         let database = open_database(&self.path, self.cache_bytes, &self.disk, OpenReason::Again)
             .map_err(|error| error.to_string())?;
-        *guard = Some(database);
         self.reopen_count.fetch_add(1, Ordering::AcqRel);
-        Ok(())
+        Ok(slot.insert(database))
     }
 
     /// Closes the database. Readers get [`EngineError::Closed`] after that.

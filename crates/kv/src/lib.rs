@@ -48,13 +48,16 @@
 //! | `replica` | claimed ownership |
 //! | `node` | starts a node on either store |
 //! | `engine` | the database file: opening, checking and reopening it |
-//! | `disk` | free disk space, the ballast, fsync |
+//! | `disk`, `disk_file` | free disk space, the ballast, fsync; reads and writes of the database file |
+//! | `space`, `compaction` | measure the reusable space of the database file, and give it back to the disk |
 //! | `record` | the encoding of the tables |
 //! | `pins` | chunks that garbage collection must keep |
 //! | `snapshot`, `dump` | consistent reads, and the dump of a store |
 //! | `read_ahead`, `spool` | keep a slow reader from holding a snapshot |
 
+mod compaction;
 mod disk;
+mod disk_file;
 mod dump;
 mod engine;
 mod former_names;
@@ -66,11 +69,13 @@ mod read_ahead;
 mod record;
 mod replica;
 mod snapshot;
+mod space;
 mod spool;
 mod store;
 mod value;
 mod writer;
 
+pub use compaction::Compacted;
 pub use disk::FatalHook;
 pub use dump::{DumpCounts, DumpError, LiveDump};
 pub use engine::OpenError;
@@ -78,5 +83,6 @@ pub use engine::OpenError;
 pub use former_names::dump::Dumped;
 pub use options::{CHUNK_BYTES, Durability, KvOptions};
 pub use replica::{KvExport, KvImport, ReplicatedStore};
+pub use space::DiskSpace;
 pub use store::{FATAL_EXIT_CODE, KvStore, KvUpload};
 pub use value::KvValue;

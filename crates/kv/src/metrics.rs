@@ -5,6 +5,7 @@ use prometheus::{Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, 
 use ringway_node::StoreError;
 
 use crate::disk::DiskCapacity;
+use crate::space::DiskSpace;
 
 /// Metrics of both stores. docs/reference/metrics.md lists the names. No metric is per key or partition.
 #[derive(Debug, Clone)]
@@ -17,7 +18,11 @@ pub(crate) struct StoreMetrics {
     pub(crate) corrupt: IntCounter,
     pub(crate) reopened: IntCounter,
     pub(crate) full: IntGauge,
-    pub(crate) free_bytes: IntGauge,
+    low: IntGauge,
+    free_bytes: IntGauge,
+    spare_bytes: IntGauge,
+    database_bytes: IntGauge,
+    unused_bytes: IntGauge,
     pub(crate) swept_chunks: IntCounter,
     rejected: IntCounterVec,
 }
@@ -58,6 +63,16 @@ impl StoreMetrics {
             )?,
             full: gauge("ringway_store_full", "1 while values are refused because the disk is full.")?,
             free_bytes: gauge("ringway_store_free_bytes", "Free bytes of the store's file system.")?,
+            low: gauge("ringway_store_space_low", "1 while the data can grow by less than a quarter.")?,
+            spare_bytes: gauge(
+                "ringway_store_spare_bytes",
+                "Space for further values, on the disk and inside the database file.",
+            )?,
+            database_bytes: gauge("ringway_store_database_bytes", "Disk space of the database file.")?,
+            unused_bytes: gauge(
+                "ringway_store_unused_bytes",
+                "The part of the database file that held no data at the last measurement.",
+            )?,
             swept_chunks: counter(
                 "ringway_store_swept_chunks_total",
                 "Chunks of aborted uploads and of overwritten or deleted values that were removed.",
@@ -79,7 +94,11 @@ impl StoreMetrics {
 
     /// Records which writes the disk has space for. Logs when the store begins to refuse values, and when it accepts
     /// them again.
-    pub(crate) fn set_disk_capacity(&self, capacity: DiskCapacity, free_bytes: u64) {
+    pub(crate) fn set_disk_capacity(&self, capacity: DiskCapacity, space: DiskSpace) {
+        let DiskSpace { free_bytes, spare_bytes, .. } = space;
+        if space.is_low && self.low.get() == 0 {
+            tracing::warn!(spare_bytes, "the disk is nearly full; free some space, or add nodes");
+        }
         let full = i64::from(capacity != DiskCapacity::AllWrites);
         if full != self.full.get() {
             match capacity {
@@ -101,7 +120,12 @@ impl StoreMetrics {
             }
         }
         self.full.set(full);
-        self.free_bytes.set(i64::try_from(free_bytes).unwrap_or(i64::MAX));
+        self.low.set(i64::from(space.is_low));
+        let gauge = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
+        self.free_bytes.set(gauge(free_bytes));
+        self.spare_bytes.set(gauge(spare_bytes));
+        self.database_bytes.set(gauge(space.database_bytes));
+        self.unused_bytes.set(gauge(space.unused_bytes.unwrap_or(0)));
     }
 
     #[cfg(test)]
@@ -119,7 +143,11 @@ impl StoreMetrics {
             Box::new(self.corrupt.clone()),
             Box::new(self.reopened.clone()),
             Box::new(self.full.clone()),
+            Box::new(self.low.clone()),
             Box::new(self.free_bytes.clone()),
+            Box::new(self.spare_bytes.clone()),
+            Box::new(self.database_bytes.clone()),
+            Box::new(self.unused_bytes.clone()),
             Box::new(self.swept_chunks.clone()),
             Box::new(self.rejected.clone()),
         ]

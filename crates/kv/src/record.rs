@@ -5,7 +5,6 @@ use ringway_node::{ContentType, Etag, ValueMeta};
 use ringway_topology::Partition;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::disk::live_bytes;
 use crate::options::CHUNK_BYTES;
 
 /// Version of the layout. A database of an unknown version is refused.
@@ -161,11 +160,6 @@ pub(crate) struct Totals {
 }
 
 impl Totals {
-    /// The space that the values take in the database, in bytes.
-    pub(crate) fn live_bytes(&self) -> u64 {
-        live_bytes(self.keys, self.value_bytes)
-    }
-
     pub(crate) fn encode(&self) -> [u8; 24] {
         let mut out = [0; 24];
         out[..8].copy_from_slice(&self.keys.to_le_bytes());

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
 use bytes::{Bytes, BytesMut};
-use redb::ReadTransaction;
+use redb::{ReadTransaction, ReadableTable};
 use ringway_node::{
     ContentType, DeleteOutcome, PartitionStore, Precondition, PutOutcome, StoreError, StoreStats, Upload,
     ValueMeta,
@@ -17,6 +17,7 @@ use ringway_topology::{Partition, StoreId};
 use tokio::sync::{Semaphore, TryAcquireError, oneshot};
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::compaction::Compacted;
 use crate::disk::{Disk, DiskCapacity, FatalHook};
 use crate::dump::{self, DumpCounts, DumpError, LiveDump};
 use crate::engine::{DATABASE_FILE, DatabaseOwnership, Engine, EngineError, HEADS, OpenError};
@@ -25,6 +26,7 @@ use crate::options::{CHUNK_BYTES, KvOptions};
 use crate::pins::{ChunkPin, ChunkPins};
 use crate::record::{Totals, ValueContent, ValueHead, head_key};
 use crate::snapshot::{READ_ATTEMPTS_MAX, read_latest};
+use crate::space::DiskSpace;
 use crate::value::KvValue;
 use crate::writer::{KvWriter, KvWriterCommand, ReplySender, StagedMeta, read_doomed};
 
@@ -99,7 +101,6 @@ impl KvStore {
             options,
         });
         shared.publish(&totals);
-        shared.disk.set_live_at_start(totals.live_bytes());
         shared.check_disk();
         // Starts the garbage collection of what an earlier process left behind.
         shared.wake();
@@ -118,20 +119,35 @@ impl KvStore {
         dump::dump(dir, out)
     }
 
-    /// The space for further values, in bytes, as of the last write.
+    /// The space for further values, in bytes, as of at most a few seconds ago.
     #[must_use]
     pub fn spare_bytes(&self) -> u64 {
-        self.shared.disk.spare_bytes()
+        self.disk_space().spare_bytes
     }
 
-    /// Whether values are refused for lack of space. If so, the writer measures the disk again for the next call.
+    /// The space on the disk and in the database file.
+    #[must_use]
+    pub fn disk_space(&self) -> DiskSpace {
+        self.shared.disk.space()
+    }
+
+    /// Gives the database's free space back to the file system. Reads and writes wait meanwhile, and running uploads and dumps
+    /// fail. A crash or a full disk during the compaction loses nothing.
+    ///
+    /// *Cost*: reads all data several times, and rewrites it up to twice.
+    ///
+    /// # Errors
+    /// The store is closed or damaged, or the disk is full beyond the ballast.
+    pub async fn compact(&self) -> Result<Compacted, StoreError> {
+        let (done, response) = oneshot::channel();
+        drop(self.shared.writer_commands.send(KvWriterCommand::Compact { done }));
+        response.await.unwrap_or(Err(StoreError::Closed))
+    }
+
+    /// Whether values are refused for lack of space, as of at most a few seconds ago.
     #[must_use]
     pub fn check_full(&self) -> bool {
-        let is_full = self.shared.metrics.full.get() != 0;
-        if is_full {
-            drop(self.shared.writer_commands.send(KvWriterCommand::Wake));
-        }
-        is_full
+        self.shared.metrics.full.get() != 0
     }
 
     /// Starts a dump of this running store as it is now, in the format of [`Self::dump`].
@@ -424,8 +440,8 @@ impl KvShared {
 
     /// Measures the free disk space and returns which writes the disk can take.
     pub(crate) fn check_disk(&self) -> DiskCapacity {
-        let capacity = self.disk.check_capacity();
-        self.metrics.set_disk_capacity(capacity, self.disk.free_bytes());
+        let capacity = self.engine.check_disk();
+        self.metrics.set_disk_capacity(capacity, self.disk.space());
         capacity
     }
 

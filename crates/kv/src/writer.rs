@@ -7,13 +7,14 @@ use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use redb::{ReadTransaction, ReadableTable, Table, WriteTransaction};
 use ringway_node::{ContentType, DeleteOutcome, Etag, Precondition, PutOutcome, StoreError};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
+use crate::compaction::{Compacted, compact};
 use crate::disk::DiskCapacity;
 use crate::engine::{CHUNKS, DOOMED, EngineError, HEADS, META, META_TOTALS};
 use crate::options::{CHUNK_BYTES, Durability};
@@ -30,8 +31,10 @@ pub(crate) const GROUP_BYTES_MAX: usize = 4 << 20;
 const GC_CHUNKS_MAX: usize = 128;
 const _: () = assert!(GC_CHUNKS_MAX > GROUP_BYTES_MAX.div_ceil(CHUNK_BYTES));
 /// The maximum number of garbage values that wait until the writer is idle. When there are more, garbage is collected
-/// after every group. Garbage that waits under load keeps its space in the file, and the file never shrinks.
+/// after every group. Garbage that waits under load keeps its space in the file.
 pub(crate) const GC_BACKLOG_MAX: usize = 64;
+/// How often an idle writer checks the disk.
+const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 /// A command to the writer thread.
 pub(crate) enum KvWriterCommand {
@@ -58,7 +61,9 @@ pub(crate) enum KvWriterCommand {
     Delete { key: Vec<u8>, condition: Precondition, done: ReplySender<DeleteOutcome> },
     /// A reader found the engine stopped. Reopens the engine, unless its reopen count has changed since.
     Reopen { reopen_count: u64, done: oneshot::Sender<()> },
-    /// There may be garbage to collect, or space on a disk that was full.
+    /// Removes all garbage, and compacts the database.
+    Compact { done: oneshot::Sender<Result<Compacted, StoreError>> },
+    /// There may be garbage to collect.
     Wake,
     /// Commits the writes queued before this command, and ends the thread.
     Stop,
@@ -127,11 +132,12 @@ impl KvWriter {
     pub(crate) fn run(mut self) {
         while !self.is_stopping {
             let Some(group) = self.next_group() else { break };
-            if !group.is_empty() {
-                self.commit_group(group);
-            } else if self.shared.metrics.full.get() != 0 {
+            if group.is_empty() {
                 self.shared.check_disk();
+            } else {
+                self.commit_group(group);
             }
+            self.trim_if_due();
             self.collect_garbage();
         }
         self.sync();
@@ -162,6 +168,8 @@ impl KvWriter {
                     self.reopen_once(reopen_count);
                     let _ = done.send(());
                 }
+                // The caller may have stopped waiting.
+                KvWriterCommand::Compact { done } => drop(done.send(self.compact())),
                 command => {
                     bytes += command.bytes();
                     group.push(command);
@@ -174,27 +182,25 @@ impl KvWriter {
         Some(group)
     }
 
-    /// Waits for the next command. With relaxed durability, a sync that is due comes first.
+    /// Waits for the next command, or until the disk should be checked. With relaxed durability, a sync that is due comes
+    /// first.
     fn wait_for_command(&mut self) -> Option<KvWriterCommand> {
-        let Durability::Relaxed { every } = self.shared.options.durability else {
-            return self.commands.recv().ok();
-        };
-        if !self.has_unsynced_writes {
-            return self.commands.recv().ok();
-        }
-        let remaining = every.saturating_sub(now().saturating_duration_since(self.last_sync));
-        if remaining.is_zero() {
-            // Sync now: under load the writer may never be idle, so a due sync must not wait for that.
-            self.sync();
-            return Some(KvWriterCommand::Wake);
-        }
-        match self.commands.recv_timeout(remaining) {
-            Ok(command) => Some(command),
-            Err(RecvTimeoutError::Disconnected) => None,
-            Err(RecvTimeoutError::Timeout) => {
+        let mut timeout = CHECK_PERIOD;
+        if let Durability::Relaxed { every } = self.shared.options.durability
+            && self.has_unsynced_writes
+        {
+            let remaining = every.saturating_sub(now().saturating_duration_since(self.last_sync));
+            if remaining.is_zero() {
+                // Sync now: under load the writer may never be idle, so a due sync must not wait for that.
                 self.sync();
-                Some(KvWriterCommand::Wake)
+                return Some(KvWriterCommand::Wake);
             }
+            timeout = timeout.min(remaining);
+        }
+        match self.commands.recv_timeout(timeout) {
+            Ok(command) => Some(command),
+            Err(RecvTimeoutError::Timeout) => Some(KvWriterCommand::Wake),
+            Err(RecvTimeoutError::Disconnected) => None,
         }
     }
 
@@ -249,7 +255,6 @@ impl KvWriter {
             self.doomed.remove(&id);
         }
         self.shared.publish(&self.totals);
-        self.shared.disk.set_live(self.totals.live_bytes(), self.doomed.is_empty());
     }
 
     /// Makes all acknowledged writes durable. With [`Durability::Commit`] they already are.
@@ -297,6 +302,22 @@ impl KvWriter {
         }
     }
 
+    fn compact(&mut self) -> Result<Compacted, StoreError> {
+        while self.sweep(&self.garbage()) {}
+        self.sync();
+        let outcome = compact(&self.shared.engine);
+        self.reload();
+        outcome
+    }
+
+    fn trim_if_due(&mut self) {
+        match self.shared.engine.trim_if_due() {
+            Ok(false) => {}
+            Ok(true) => self.reload(),
+            Err(reason) => self.shared.disk.fatal(&format!("it cannot be reopened: {reason}")),
+        }
+    }
+
     /// Reads totals and garbage again after a reopen, which loses the commits that were not synced.
     fn reload(&mut self) {
         match self.shared.engine.read(|txn| Ok((read_totals(txn)?, read_doomed(txn)?))) {
@@ -313,26 +334,36 @@ impl KvWriter {
     /// While writes wait, this happens only if more than [`GC_BACKLOG_MAX`] values are garbage. Each run wakes the
     /// writer for the next one.
     fn collect_garbage(&mut self) {
-        let shared = Arc::clone(&self.shared);
-        if self.is_stopping || !shared.disk.takes_deletes() {
-            return;
-        }
-        let unpinned = self.doomed.iter().copied().filter(|id| !shared.pins.is_pinned(*id));
-        let ids: Vec<u64> = unpinned.take(GC_BACKLOG_MAX + 1).collect();
+        let ids = self.garbage();
         let is_backlog_full = ids.len() > GC_BACKLOG_MAX;
-        if ids.is_empty() || !(is_backlog_full || shared.queue_is_empty()) {
-            return;
+        if !self.is_stopping && (is_backlog_full || self.shared.queue_is_empty()) && self.sweep(&ids) {
+            self.shared.wake();
         }
-        match shared.engine.write(|txn| sweep_chunks(txn, &ids)) {
+    }
+
+    /// The first ids of chunks that may be removed: at most one more than [`GC_BACKLOG_MAX`].
+    fn garbage(&self) -> Vec<u64> {
+        let unpinned = self.doomed.iter().copied().filter(|id| !self.shared.pins.is_pinned(*id));
+        unpinned.take(GC_BACKLOG_MAX + 1).collect()
+    }
+
+    /// Removes some chunks of `ids`, if there are any and the disk allows it. Returns whether it did.
+    fn sweep(&mut self, ids: &[u64]) -> bool {
+        if ids.is_empty() || !self.shared.disk.takes_deletes() {
+            return false;
+        }
+        match self.shared.engine.write(|txn| sweep_chunks(txn, ids)) {
             Ok((swept, finished)) => {
-                shared.metrics.swept_chunks.inc_by(swept);
+                self.shared.metrics.swept_chunks.inc_by(swept);
                 for id in finished {
                     self.doomed.remove(&id);
                 }
-                shared.disk.set_live(self.totals.live_bytes(), self.doomed.is_empty());
-                shared.wake();
+                true
             }
-            Err(error) => drop(self.recover(error)),
+            Err(error) => {
+                self.recover(error);
+                false
+            }
         }
     }
 }
@@ -428,9 +459,10 @@ impl GroupTransaction {
             KvWriterCommand::Delete { key, condition, .. } => {
                 self.delete(key, condition, tables).map(CommandResult::Delete)
             }
-            KvWriterCommand::Reopen { .. } | KvWriterCommand::Wake | KvWriterCommand::Stop => {
-                Ok(CommandResult::Stage(Ok(())))
-            }
+            KvWriterCommand::Reopen { .. }
+            | KvWriterCommand::Compact { .. }
+            | KvWriterCommand::Wake
+            | KvWriterCommand::Stop => Ok(CommandResult::Stage(Ok(()))),
         }
     }
 
@@ -583,7 +615,12 @@ impl KvWriterCommand {
         match self {
             Self::Put { value, .. } => value.len(),
             Self::StageChunk { bytes, .. } => bytes.len(),
-            Self::PutStaged { .. } | Self::Delete { .. } | Self::Reopen { .. } | Self::Wake | Self::Stop => 0,
+            Self::PutStaged { .. }
+            | Self::Delete { .. }
+            | Self::Reopen { .. }
+            | Self::Compact { .. }
+            | Self::Wake
+            | Self::Stop => 0,
         }
     }
 
@@ -593,7 +630,12 @@ impl KvWriterCommand {
             Self::StageChunk { reopen_count, .. } | Self::PutStaged { reopen_count, .. } => {
                 Some(*reopen_count)
             }
-            Self::Put { .. } | Self::Delete { .. } | Self::Reopen { .. } | Self::Wake | Self::Stop => None,
+            Self::Put { .. }
+            | Self::Delete { .. }
+            | Self::Reopen { .. }
+            | Self::Compact { .. }
+            | Self::Wake
+            | Self::Stop => None,
         }
     }
 
@@ -602,9 +644,11 @@ impl KvWriterCommand {
         match self {
             Self::Put { .. } | Self::PutStaged { .. } => CommandResult::Put(Err(error)),
             Self::Delete { .. } => CommandResult::Delete(Err(error)),
-            Self::StageChunk { .. } | Self::Reopen { .. } | Self::Wake | Self::Stop => {
-                CommandResult::Stage(Err(error))
-            }
+            Self::StageChunk { .. }
+            | Self::Reopen { .. }
+            | Self::Compact { .. }
+            | Self::Wake
+            | Self::Stop => CommandResult::Stage(Err(error)),
         }
     }
 
@@ -627,7 +671,7 @@ impl KvWriterCommand {
             Self::Put { done, .. } | Self::PutStaged { done, .. } => done.send(Err(error.clone()), shared),
             Self::StageChunk { done, .. } => done.send(Err(error.clone()), shared),
             Self::Delete { done, .. } => done.send(Err(error.clone()), shared),
-            Self::Reopen { .. } | Self::Wake | Self::Stop => {}
+            Self::Reopen { .. } | Self::Compact { .. } | Self::Wake | Self::Stop => {}
         }
     }
 }

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use redb::ReadTransaction;
+use redb::{ReadTransaction, ReadableTable};
 use ringway_codec::put_long;
 use ringway_node::StoreError;
 use ringway_node::replica::{Export, ExportChecksum, ExportFrame, ExportedValue};
@@ -216,7 +216,7 @@ fn read_values(
     };
     let end = generation.head_end();
     let mut bytes = 0;
-    for row in heads.range::<&[u8]>((Bound::Excluded(after), Bound::Excluded(end.as_slice())))? {
+    for row in heads.range((Bound::Excluded(after), Bound::Excluded(end.as_slice())))? {
         let (head_key, record) = row?;
         let head_key = head_key.value();
         let value = match ValueHead::decode(head_key, record.value()) {

@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError};
 use std::time::{Duration, Instant};
 
@@ -26,6 +27,7 @@ use super::recover::read_stale;
 use super::store::{BackpressureReason, ReplicaShared};
 use super::sweep::sweep_generation;
 use super::writer::{ReplicaWriterCommand, now};
+use crate::compaction::{Compacted, compact};
 use crate::disk::DiskCapacity;
 use crate::engine::EngineError;
 
@@ -48,9 +50,8 @@ const UNSYNCED_COPIES_MAX: usize = 8;
 
 /// A command to the flusher thread.
 pub(super) enum FlusherCommand {
-    /// Writes rows and checkpoint durably, and sends the result to the writer. With these rows, the values take
-    /// `live_bytes` of the database.
-    Flush { rows: Arc<ChangedRows>, checkpoint: WalCheckpoint, live_bytes: u64 },
+    /// Writes rows and checkpoint durably, and sends the result to the writer.
+    Flush { rows: Arc<ChangedRows>, checkpoint: WalCheckpoint },
     /// Writes rows of a staged copy.
     Copy(CopyStep),
     /// The copy was given up before it was complete. Its rows are garbage.
@@ -59,6 +60,8 @@ pub(super) enum FlusherCommand {
     Reopen { reopen_count: u64, done: oneshot::Sender<()> },
     /// Replaces a damaged value by the copy of another owner.
     Mend { partition: Partition, value: ExportedValue, done: oneshot::Sender<Result<(), StoreError>> },
+    /// Removes all garbage, and compacts the database.
+    Compact { done: oneshot::Sender<Result<Compacted, StoreError>> },
     /// There may be garbage to collect.
     Wake,
     /// Ends the thread.
@@ -136,6 +139,7 @@ impl Flusher {
                 None => drop(self.shared.check_disk()),
             }
             self.collect_garbage();
+            self.trim_if_due();
         }
     }
 
@@ -159,11 +163,10 @@ impl Flusher {
 
     fn handle_command(&mut self, command: FlusherCommand) {
         match command {
-            FlusherCommand::Flush { rows, checkpoint, live_bytes } => {
+            FlusherCommand::Flush { rows, checkpoint } => {
                 let flushed = self.flush(&rows, checkpoint);
                 drop(rows);
                 if flushed.is_ok() {
-                    self.shared.disk.set_live(live_bytes, self.stale.is_empty());
                     self.shared.check_disk();
                 }
                 self.shared.send_to_writer(ReplicaWriterCommand::FlushFinished(flushed));
@@ -181,6 +184,8 @@ impl Flusher {
                 // The caller may have stopped waiting.
                 drop(done.send(self.mend(partition, &value)));
             }
+            // The caller may have stopped waiting.
+            FlusherCommand::Compact { done } => drop(done.send(self.compact())),
             FlusherCommand::Wake => self.may_have_garbage = true,
             FlusherCommand::Stop => self.is_stopping = true,
         }
@@ -380,6 +385,10 @@ impl Flusher {
                     self.shared.finish_queued(1);
                     drop(done.send(Err(StoreError::DiskFull)));
                 }
+                Ok(compaction @ FlusherCommand::Compact { .. }) => {
+                    self.handle_command(compaction);
+                    return true;
+                }
                 Ok(command) => self.handle_command(command),
                 Err(RecvTimeoutError::Timeout) => {
                     let previous = std::mem::replace(&mut capacity, self.shared.check_disk());
@@ -405,7 +414,33 @@ impl Flusher {
         }
         self.shared.metrics.store.reopened.inc();
         tracing::warn!("the storage engine was reopened after an IO error");
-        // Garbage collection is not synced, so after a reopen the removed rows are back.
+        self.reload_stale();
+    }
+
+    fn compact(&mut self) -> Result<Compacted, StoreError> {
+        if let Some(why) = &self.fatal_error {
+            return Err(why.clone());
+        }
+        self.shared.is_compacting.store(true, Ordering::Release);
+        // Only durable commits let a nearly full disk reuse the pages.
+        while self.sweep(Durability::Immediate) {}
+        let outcome = compact(&self.shared.engine);
+        self.shared.is_compacting.store(false, Ordering::Release);
+        self.reload_stale();
+        self.shared.check_disk();
+        outcome
+    }
+
+    fn trim_if_due(&mut self) {
+        match self.shared.engine.trim_if_due() {
+            Ok(false) => {}
+            Ok(true) => self.reload_stale(),
+            Err(reason) => self.fail(format!("it cannot be reopened: {reason}")),
+        }
+    }
+
+    /// Garbage collection is not synced, so after a reopen the removed rows may be back.
+    fn reload_stale(&mut self) {
         match self.shared.engine.read(read_stale) {
             Ok(stale) => self.stale = stale,
             Err(EngineError::Failed(reason)) => self.fail(reason),
@@ -414,35 +449,47 @@ impl Flusher {
         }
     }
 
-    /// Removes some garbage rows: at once when the store is idle, and once every [`GC_PERIOD`] under load.
+    /// Removes some garbage rows: at once when the store is idle or short of space, and otherwise once every
+    /// [`GC_PERIOD`].
     fn collect_garbage(&mut self) {
         let shared = Arc::clone(&self.shared);
         let is_idle = shared.queue_is_empty() && !shared.is_exporting();
-        let is_due =
-            is_idle && self.may_have_garbage || now().saturating_duration_since(self.last_sweep) >= GC_PERIOD;
-        if !is_due
-            || self.is_stopping
-            || self.fatal_error.is_some()
-            || shared.is_waiting_for_space()
-            || !shared.disk.takes_deletes()
-        {
+        let is_short = shared.disk.meter.ledger().is_short();
+        let is_urgent = self.may_have_garbage && (is_idle || is_short);
+        let is_due = is_urgent || now().saturating_duration_since(self.last_sweep) >= GC_PERIOD;
+        if !is_due || self.is_stopping {
             return;
+        }
+        // The engine reuses the pages only after a durable commit.
+        let durability = if is_short { Durability::Immediate } else { Durability::None };
+        if self.sweep(durability) {
+            shared.check_disk();
+            shared.wake();
+        }
+    }
+
+    /// Removes some rows of a garbage generation, if there is one and the disk allows it. Returns whether it did.
+    fn sweep(&mut self, durability: Durability) -> bool {
+        let shared = Arc::clone(&self.shared);
+        if self.fatal_error.is_some() || shared.is_waiting_for_space() || !shared.disk.takes_deletes() {
+            return false;
         }
         self.last_sweep = now();
         let garbage = self.find_garbage();
         self.may_have_garbage = garbage.is_some();
-        let Some(generation) = garbage else { return };
-        match shared.engine.write(|txn| sweep_generation(txn, generation)) {
+        let Some(generation) = garbage else { return false };
+        match shared.engine.write(|txn| sweep_generation(txn, generation, durability)) {
             Ok(swept) => {
                 shared.metrics.swept_rows.inc_by(swept.rows);
                 if swept.is_finished {
                     self.stale.remove(&generation);
                 }
-                shared.wake();
+                return true;
             }
             Err(EngineError::Failed(reason)) => self.fail(reason),
             Err(_) => self.reopen_once(shared.engine.reopen_count()),
         }
+        false
     }
 
     /// A garbage generation that is neither in use nor in the memtable.

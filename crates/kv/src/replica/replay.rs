@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use redb::ReadTransaction;
+use redb::{ReadTransaction, ReadableTable};
 use ringway_topology::StoreId;
 
 use super::batch::{CommittedStates, GroupBuilder, GroupChanges};

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
-use redb::ReadTransaction;
+use redb::{ReadTransaction, ReadableTable};
 use ringway_node::ownership::{CopyTag, DiskBatch, Recovered};
 use ringway_node::replica::{
     ExportedValue, PartitionStats, REPLICATED_VALUE_BYTES_MAX, ReplicaStore, WriteCallback,
@@ -33,12 +33,14 @@ use super::requests::RunningClock;
 use super::tables::{REPLICA_HEADS, open_if_exists, read_chunks};
 use super::wal::Wal;
 use super::writer::{BatchReply, FlushCallback, ReplicaWriter, ReplicaWriterCommand, now};
+use crate::compaction::Compacted;
 use crate::disk::{Disk, DiskCapacity, FatalHook};
 use crate::dump::LiveDump;
 use crate::engine::{DATABASE_FILE, DatabaseOwnership, Engine, EngineError, OpenError, catch_engine_panic};
 use crate::options::{CHUNK_BYTES, KvOptions};
 use crate::record::{ValueContent, ValueHead, content_checksum};
 use crate::snapshot::{READ_ATTEMPTS_MAX, read_latest};
+use crate::space::DiskSpace;
 use crate::store::FATAL_EXIT_CODE;
 use crate::value::KvValue;
 
@@ -75,6 +77,8 @@ pub(super) struct ReplicaShared {
     backpressure: AtomicU8,
     /// The store is closing. No thread waits for disk space after that.
     is_closing: AtomicBool,
+    /// Whether the flusher compacts the database.
+    pub(super) is_compacting: AtomicBool,
     pub(super) large_reads: Arc<LargeReads>,
     pub(super) damaged: Arc<DamagedValues>,
     /// Each export in progress holds a clone of this, so the reference count tells whether there is an export.
@@ -162,6 +166,7 @@ impl ReplicatedStore {
             unflushed_bytes: AtomicU64::new(0),
             backpressure: AtomicU8::new(0),
             is_closing: AtomicBool::new(false),
+            is_compacting: AtomicBool::new(false),
             large_reads: Arc::default(),
             damaged: Arc::default(),
             exports: Arc::default(),
@@ -169,7 +174,6 @@ impl ReplicatedStore {
             options,
         });
         shared.publish_all(&committed);
-        shared.disk.set_live_at_start(committed.totals.live_bytes());
         shared.check_disk();
         // Starts the garbage collection of what an earlier process left behind.
         shared.wake();
@@ -204,7 +208,31 @@ impl ReplicatedStore {
     /// The space for further values, in bytes, as of at most a few seconds ago.
     #[must_use]
     pub fn spare_bytes(&self) -> u64 {
-        self.shared.disk.spare_bytes()
+        self.disk_space().spare_bytes
+    }
+
+    /// The space on the disk and in the database file.
+    #[must_use]
+    pub fn disk_space(&self) -> DiskSpace {
+        self.shared.disk.space()
+    }
+
+    /// Gives the database's free space back to the file system. Reads and writes wait meanwhile, and running copies and dumps
+    /// fail. A crash or a full disk during the compaction loses nothing.
+    ///
+    /// *Cost*: reads all data several times, and rewrites it up to twice.
+    ///
+    /// # Errors
+    /// The store is closed or damaged, or the disk is full beyond the ballast.
+    pub async fn compact(&self) -> Result<Compacted, StoreError> {
+        match self.shared.flush().await {
+            // The compaction may make the space that the flush waits for.
+            Ok(()) | Err(StoreError::DiskFull) => {}
+            Err(error) => return Err(error),
+        }
+        let (done, response) = oneshot::channel();
+        self.shared.send_to_flusher(FlusherCommand::Compact { done });
+        response.await.unwrap_or(Err(StoreError::Closed))
     }
 
     /// Starts a dump of this running store as it is now, in the format of [`KvStore::dump`](crate::KvStore::dump).
@@ -524,9 +552,10 @@ impl ReplicaShared {
 
     /// Measures the free disk space and returns which writes the disk can take.
     pub(super) fn check_disk(&self) -> DiskCapacity {
-        let capacity = self.disk.check_capacity();
-        self.metrics.store.set_disk_capacity(capacity, self.disk.free_bytes());
-        self.spare_bytes.store(self.disk.spare_bytes(), Ordering::Release);
+        let capacity = self.engine.check_disk();
+        let space = self.disk.space();
+        self.metrics.store.set_disk_capacity(capacity, space);
+        self.spare_bytes.store(space.spare_bytes, Ordering::Release);
         self.has_disk_space.store(capacity == DiskCapacity::AllWrites, Ordering::Release);
         capacity
     }

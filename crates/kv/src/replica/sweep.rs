@@ -16,13 +16,14 @@ pub(super) struct GcResult {
     pub(super) is_finished: bool,
 }
 
-/// Removes up to [`GC_ROWS_MAX`] rows of a generation. The chunks of the last value may exceed that. Needs no fsync:
-/// rows that come back after a crash are removed again.
+/// Removes up to [`GC_ROWS_MAX`] rows of a generation. The chunks of the last value may exceed that. Rows that
+/// come back after a crash are removed again.
 pub(super) fn sweep_generation(
     mut txn: WriteTransaction,
     generation: DataGeneration,
+    durability: Durability,
 ) -> Result<GcResult, EngineError> {
-    txn.set_durability(Durability::None)?;
+    txn.set_durability(durability)?;
     let result = {
         let mut tables = ReplicaTables::open(&txn)?;
         let mut rows = sweep_values(&mut tables, generation)?;

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use redb::{ReadOnlyTable, ReadTransaction, Table, TableDefinition, TableError, WriteTransaction};
+use redb::{
+    ReadOnlyTable, ReadTransaction, ReadableTable, Table, TableDefinition, TableError, WriteTransaction,
+};
 use ringway_topology::Partition;
 
 use super::record::{DataGeneration, PartitionState, RecordDefect, decode_router, encode_router};

@@ -22,7 +22,8 @@ use ringway_topology::StoreId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::record::{RecordDefect, WalCheckpoint};
-use crate::disk::{Disk, drop_from_page_cache, open_uncached};
+use crate::disk::Disk;
+use crate::disk_file::{drop_from_page_cache, open_uncached};
 use crate::engine::OpenError;
 use crate::record::RecordDecoder;
 

@@ -27,7 +27,7 @@ use super::ops::WalPayload;
 use super::store::{BackpressureReason, ReplicaShared};
 use super::view::WriterView;
 use super::wal::{WAL_BYTES, Wal};
-use crate::disk::is_full;
+use crate::disk_file::is_full;
 use crate::engine::EngineError;
 
 /// A group is full when the values of its batches have this many bytes. The last batch may exceed that.
@@ -446,8 +446,7 @@ impl ReplicaWriter {
         let rows = self.shared.memtable.write().freeze();
         (self.is_flushing, self.flushing_bytes) = (true, rows.bytes);
         self.flush_waiters.append(&mut self.next_flush_waiters);
-        let live_bytes = self.committed.totals.live_bytes();
-        self.shared.send_to_flusher(FlusherCommand::Flush { rows, checkpoint, live_bytes });
+        self.shared.send_to_flusher(FlusherCommand::Flush { rows, checkpoint });
         Ok(())
     }
 
@@ -486,8 +485,8 @@ impl ReplicaWriter {
         let mut since = now();
         while self.is_flushing {
             let waited = now().saturating_duration_since(since);
-            if self.shared.is_waiting_for_space() {
-                // There is no time limit for a full disk.
+            if self.shared.is_waiting_for_space() || self.shared.is_compacting.load(Ordering::Acquire) {
+                // There is no time limit for a full disk or a compaction.
                 since = now();
             } else if waited >= FLUSH_TIME_MAX {
                 let why = format!(

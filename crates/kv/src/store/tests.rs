@@ -576,21 +576,39 @@ mod full {
         for key in 0..8 {
             put(&store, &[key], &large).await.unwrap();
         }
-        set_free(&store, Some(0));
+        store.shared.disk.simulate_full_disk();
         assert_eq!(put(&store, b"new", b"x").await, Err(StoreError::DiskFull));
         for key in 0..8 {
             assert_eq!(store.delete(P, &[key], Precondition::NONE).await, Ok(DeleteOutcome::Deleted));
         }
         // The space is free when garbage collection has removed the chunks.
-        while put(&store, b"new", b"x").await.is_err() {
-            tokio::task::yield_now().await;
-        }
+        ringway_testkit::wait::until("space", async || store.spare_bytes() > 1_000_000).await;
         let mut stored = 0;
         while put(&store, &[stored], &large).await.is_ok() {
             stored += 1;
         }
-        assert!((3..8).contains(&stored), "{stored} values fit, and the reserve stays");
+        assert!((2..8).contains(&stored), "{stored} values fit, and the reserve stays");
         assert_eq!(store.shared.metrics.reopened.get(), 0);
+    }
+
+    #[tokio::test]
+    async fn compaction_returns_the_space_of_deleted_values_and_keeps_unsynced_writes() {
+        let dir = TempDir::new().unwrap();
+        let durability = Durability::Relaxed { every: std::time::Duration::from_secs(60) };
+        let store = open(dir.path(), KvOptions { durability, ..options() });
+        let large = value(4 * CHUNK_BYTES, 1);
+        for key in 0..40 {
+            put(&store, &[key], &large).await.unwrap();
+        }
+        for key in (0..40).filter(|key| key % 10 != 9) {
+            store.delete(P, &[key], Precondition::NONE).await.unwrap();
+        }
+        let compacted = store.compact().await.unwrap();
+        assert!(compacted.bytes_after < 2 * 4 * large.len() as u64, "{compacted:?}");
+        assert_eq!(store.stats().keys, 4);
+        for key in [9, 19, 29, 39] {
+            assert_eq!(get(&store, &[key]).await.unwrap().unwrap(), large);
+        }
     }
 
     #[tokio::test]

@@ -359,7 +359,7 @@ async fn request_history_of_routers_is_deleted_if_they_are_idle_or_too_many() {
     // forgotten.
     apply_all(&store, ROUTERS_CHECK - 1, &[write_of(1_000, day + 11)]).await;
     assert_eq!(routers().await, ROUTERS_CHECK - 10);
-    assert_eq!(store.shared.metrics.collectors().len(), 20);
+    assert_eq!(store.shared.metrics.collectors().len(), 24);
     let many: Vec<_> = (2_000..2_000 + ROUTERS_MAX).map(|router| write_of(router, day + 12)).collect();
     apply_all(&store, ROUTERS_CHECK, &many).await;
     assert!(routers().await < ROUTERS_MAX, "{} routers", routers().await);

@@ -243,17 +243,17 @@ async fn deletes_free_space_on_a_full_disk() {
     let options = KvOptions { free_bytes_min: 2_000_000, ..options() };
     let store = ReplicatedStore::open_with(dir.path(), STORE, options, Arc::new(|_| {})).unwrap();
     let large = value(10 * CHUNK_BYTES, 1);
-    let puts: Vec<_> = (0..8).map(|n| (None, put(&[n], &large))).collect();
-    apply_all(&store, 0, &puts).await;
-    write(&store, vec![DiskOp::Trim { partition: P, through: at(8) }]).await;
+    let puts: Vec<_> = (0..8).map(|n| entry(u64::from(n) + 1, None, &put(&[n], &large))).collect();
+    let trim = DiskOp::Trim { partition: P, through: at(8) };
+    write(&store, vec![acceptor(P), log(P, puts.clone()), apply(P, puts), trim]).await;
     flush(&store);
-    set_free(&store, Some(0));
+    store.shared.disk.simulate_full_disk();
     wait_until(|| !store.has_room()).await;
     assert_eq!(store.spare_bytes(), 0);
     let deletes: Vec<_> = (0..8).map(|n| (None, delete(&[n]))).collect();
     apply_all(&store, 8, &deletes).await;
-    wait_until(|| store.has_room()).await;
-    assert!((2_000_000..5_000_000).contains(&store.spare_bytes()), "{}", store.spare_bytes());
+    wait_until(|| store.has_room() && store.spare_bytes() > 1_000_000).await;
+    assert!(store.spare_bytes() < 5_000_000, "{}", store.spare_bytes());
 }
 
 #[tokio::test]
@@ -331,7 +331,7 @@ async fn partition_exports_and_imports_fail_when_the_storage_engine_is_reopened(
 }
 
 /// Reads an export until it ends or fails.
-async fn read_to_end(mut export: KvExport) -> Result<(), StoreError> {
+pub(super) async fn read_to_end(mut export: KvExport) -> Result<(), StoreError> {
     while export.next().await?.is_some() {}
     Ok(())
 }

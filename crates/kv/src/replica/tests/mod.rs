@@ -19,12 +19,14 @@ use crate::options::CHUNK_BYTES;
 use crate::record::content_checksum;
 use crate::replica::wal::WAL_FILES;
 
+mod compaction;
 mod copies;
 mod encodings;
 mod faults;
 mod logged;
 mod model;
 mod slow_readers;
+mod space;
 
 pub(super) const STORE: StoreId = StoreId(0x3f9c);
 pub(super) const P: Partition = Partition(7);
