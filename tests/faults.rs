@@ -83,7 +83,7 @@ fn node_with_a_full_disk_is_reported_and_other_nodes_lead_its_partitions() {
     fs::write(&file, settings).unwrap();
     cluster.restart("n3");
     let words = ["disk of n3 is full", "free space on it"];
-    assert_named(&cluster.proxy.admin, &words, &["disk of n3 is full", "Free space on it."]);
+    assert_named(&cluster.proxy.admin, &words, &["disk of n3 is full", "Free space on it, delete values"]);
     // Every write succeeds, also in partitions that n3 led.
     let client = Client::new();
     for n in 0..100 {
@@ -93,7 +93,7 @@ fn node_with_a_full_disk_is_reported_and_other_nodes_lead_its_partitions() {
     assert_eq!((&n3["impaired"], &n3["primaries"]), (&"disk_full".into(), &0.into()), "{n3}");
     let targets = [("n3", &*cluster.nodes[2].admin), ("proxy", &*cluster.proxy.admin)];
     assert_event(&cluster.proxy.admin, &["disk of n3 is full", "free space on it"]);
-    Targets(&targets).assert_alerts(&["RingwayDiskImpaired"], wait);
+    Targets(&targets).assert_alerts(&["RingwayDiskImpaired", "RingwayDiskNearlyFull"], wait);
 }
 
 #[test]

@@ -14,6 +14,7 @@ mod chaos;
 mod claimed;
 mod cluster;
 mod command_line;
+mod compaction;
 mod compat;
 mod dashboard;
 mod demo;

@@ -140,8 +140,16 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The disk of {{ $labels.instance }} is full, slow or failing"
+          summary: "The disk of {{ $labels.instance }} is full, slow, failing or being compacted"
           next: Type `ringway status`, which says what is wrong with the disk.
+
+      - alert: RingwayDiskNearlyFull
+        expr: ringway_store_space_low == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is nearly full, or full"
+          next: Free space on it, delete values, or start more nodes. `ringway status` says how much room is left.
 
       - alert: RingwayBackendDown
         expr: ringway_backend_up == 0

@@ -13,6 +13,6 @@ mod direct;
 mod moves;
 mod pause;
 mod phases;
-mod shop;
+pub(crate) mod shop;
 mod steady;
 mod traffic;

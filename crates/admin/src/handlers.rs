@@ -22,8 +22,8 @@ use super::api::{HereView, ReloadView};
 use super::routes::AdminPage;
 use super::views::PartitionContext;
 use super::{
-    AdminSources, AdminState, BODY_BYTES_MAX, announced, browser, desired, explain, explain_keys, force, hot,
-    keys, moves, orders, overview, plans, pools, protocols, ready, restart, tables, views,
+    AdminSources, AdminState, BODY_BYTES_MAX, announced, browser, compaction, desired, explain, explain_keys,
+    force, hot, keys, moves, orders, overview, plans, pools, protocols, ready, restart, tables, views,
 };
 use crate::NodeSources;
 use crate::ui;
@@ -151,6 +151,7 @@ async fn show(state: &Arc<AdminState>, page: &AdminPage<'_>, request: Request<In
         | AdminPage::EvictVanished
         | AdminPage::Force
         | AdminPage::ForceOne(_)
+        | AdminPage::Compact
         | AdminPage::Reload
         | AdminPage::Restart
         | AdminPage::Pause(_)
@@ -163,7 +164,7 @@ async fn show(state: &Arc<AdminState>, page: &AdminPage<'_>, request: Request<In
 
 /// Handles pages that change something. Each change is logged with the operator's address.
 async fn change(
-    state: &AdminState,
+    state: &Arc<AdminState>,
     page: &AdminPage<'_>,
     peer: &AdminPeer,
     request: Request<Incoming>,
@@ -200,6 +201,7 @@ async fn change(
             }
             Err(refusal) => refusal.into_response(),
         },
+        AdminPage::Compact => json_or_refusal(compaction::compact(state, &body, &by).await),
         AdminPage::Reload => json_or_refusal(reload(sources, by).await),
         AdminPage::Restart => json_or_refusal(restart::restart(sources.restart.as_ref(), &by).await),
         AdminPage::Pause(paused) => json_or_refusal(match protocols::pause(sources, *paused, &by).await {
@@ -326,9 +328,15 @@ async fn shown_map(state: &AdminState, map: &Map, request: &Request<Incoming>) -
     json(&shown)
 }
 
-/// This node's report about its own partitions; `None` in a router, and in `derived` ownership.
+/// This node's report about its own partitions and its disk; `None` in a router. In `derived` ownership it has only the
+/// disk.
 pub(super) async fn report(sources: &AdminSources, map: &Map) -> Option<HereView> {
-    let (store, placement) = (sources.store.as_ref()?, desired_placement(sources, map)?);
+    let store = sources.store.as_ref()?;
+    let disk = compaction::disk_view(sources, store);
+    if map.settings().ownership == Ownership::Derived {
+        return Some(HereView { disk, ..HereView::default() });
+    }
+    let placement = desired_placement(sources, map)?;
     let unavailable_reasons = views::unavailable_reasons(map, &sources.view());
     let report = views::here_view(&reports(sources).await, &placement, &unavailable_reasons, Clock::now());
     Some(HereView {
@@ -336,6 +344,7 @@ pub(super) async fn report(sources: &AdminSources, map: &Map) -> Option<HereView
         store: Some(store.id.to_string()),
         at_ms: Some(wall_generation()),
         cpu_wait: (sources.cpu_wait)(),
+        disk,
         ..report
     })
 }
@@ -345,7 +354,7 @@ async fn own_report(sources: &AdminSources, map: &Map) -> Result<HereView, Admin
     report(sources, map).await.ok_or_else(|| {
         AdminRefusal::not_found(
             "no_report",
-            "only a storage node in `claimed` ownership reports about its partitions",
+            "only a storage node reports about its partitions and its disk",
             "ask the admin listener of a storage node; `ringway members` names them",
         )
     })

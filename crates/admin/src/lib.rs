@@ -19,6 +19,7 @@ mod answer;
 pub mod api;
 mod browser;
 pub mod client;
+mod compaction;
 mod connections;
 pub mod control_metrics;
 pub mod demo;

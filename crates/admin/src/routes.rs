@@ -59,6 +59,8 @@ pub(super) enum AdminPage<'p> {
     Force,
     /// `/v1/partitions/{partition}/force`
     ForceOne(&'p str),
+    /// `/v1/compact`
+    Compact,
     /// `/v1/reload`
     Reload,
     /// `/v1/restart`
@@ -197,6 +199,7 @@ impl<'p> AdminPage<'p> {
             ["v1", "vanished", "evict"] => Self::EvictVanished,
             ["v1", "force"] => Self::Force,
             ["v1", "partitions", partition, "force"] => Self::ForceOne(partition),
+            ["v1", "compact"] => Self::Compact,
             ["v1", "reload"] => Self::Reload,
             ["v1", "restart"] => Self::Restart,
             ["v1", "pause"] => Self::Pause(true),
@@ -261,6 +264,7 @@ impl<'p> AdminPage<'p> {
                 | Self::EvictVanished
                 | Self::Force
                 | Self::ForceOne(_)
+                | Self::Compact
                 | Self::Reload
                 | Self::Restart
                 | Self::Pause(_)

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use ringway_backends::Backends;
 use ringway_control::ClusterView;
 use ringway_dispatch::{PoolProtocol, SharedRamp};
-use ringway_kv::LiveDump;
+use ringway_kv::{Compacted, DiskSpace, LiveDump};
 use ringway_member::{Member, MemberHandle};
 use ringway_node::{OwnerHandle, StoreError};
 use ringway_proxy::{HostPattern, HttpPool, RoutingOptions};
@@ -86,6 +87,8 @@ pub struct AdminSources {
     pub plans: RecentPlans,
     /// The sources that only a storage node has.
     pub store: Option<NodeSources>,
+    /// Whether this node has the cluster's turn to compact, or asks for it.
+    pub is_compacting: AtomicBool,
     /// The demo that this process belongs to, if any.
     pub demo: Option<DemoHandle>,
     /// The pools of a proxy, if it has any.
@@ -128,6 +131,7 @@ impl AdminSources {
             desired: PlacementCache::default(),
             plans: RecentPlans::default(),
             store: None,
+            is_compacting: AtomicBool::new(false),
             demo: None,
             pools: None,
             protocol: Arc::new(HttpPool),
@@ -201,6 +205,16 @@ pub struct NodeSources {
 pub trait NodeStore: Send + Sync {
     /// The space for further values, in bytes.
     fn spare_bytes(&self) -> u64;
+
+    /// The space on the disk and in the database; `None` if the store does not know it.
+    fn disk_space(&self) -> Option<DiskSpace> {
+        None
+    }
+
+    /// Gives the database's free space back to the file system. Reads and writes wait meanwhile.
+    fn compact(&self) -> BoxFuture<'_, Result<Compacted, StoreError>> {
+        Box::pin(async { Err(StoreError::Failed("this store cannot be compacted".to_owned())) })
+    }
 
     /// Starts a dump of a consistent snapshot, as JSON lines. Fails if the store is closed or has failed.
     /// A store of derived ownership leaves the `foreign` partitions out.

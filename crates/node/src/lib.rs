@@ -61,7 +61,9 @@ pub use former_names::{
 };
 pub use identity::{Identity, IdentityError};
 pub use node::{KEY_PATH, Node, NodeError, NodeOptions, NodeParts};
-pub use owner::{ForceOutcome, OwnerError, OwnerHandle, OwnerOptions, OwnerParts, PartitionReport};
+pub use owner::{
+    CompactionStage, ForceOutcome, OwnerError, OwnerHandle, OwnerOptions, OwnerParts, PartitionReport,
+};
 pub use peer::{EXPORT_PATH, MESSAGES_PATH, VALUE_PATH};
 pub use precondition::{Etag, EtagList, FailedPrecondition, Precondition};
 pub use problem::NodeRefusal;

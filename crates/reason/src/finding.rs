@@ -265,6 +265,8 @@ codes! {
     DiskUnknown: "disk_unknown", "{} has just started";
     /// Disks are full.
     DiskFull: "disk_full", "Disk space has run out[| at {}]";
+    /// The disk of a node will soon be full.
+    DiskLow: "disk_low", "Disk space is running out[| at {}]";
     /// The disk of a node fails.
     DiskFails: "disk_fails", "The disk of {} fails";
     /// A node is too slow or too unsteady to lead partitions.

@@ -392,7 +392,7 @@ impl RunArgs {
 /// Arguments of `kv`.
 #[derive(Debug, Args)]
 pub(crate) struct KvArgs {
-    /// Back up or restore data, or readmit a node, instead of running a node.
+    /// Back up, restore or compact data, or readmit a node, instead of running a node.
     #[command(subcommand)]
     pub command: Option<KvCommand>,
     /// The node to run.
@@ -407,12 +407,31 @@ pub(crate) enum KvCommand {
     Dump(DumpArgs),
     /// Restore dumps into a running or new cluster: write missing keys, and list keys whose values differ.
     Restore(Box<RestoreArgs>),
+    /// Give the space of deleted values back to the file system, one node after the other.
+    ///
+    /// Each node hands its partitions over first, so clients get no errors. This needs three copies, and all other nodes
+    /// alive.
+    Compact(CompactArgs),
     /// Let a stopped node take part again that was wrongly refused as an older copy.
     ///
     /// Use it only for a directory that was never restored or set back. The node is on probation at its next start:
     /// until it has caught up, an election that needs its vote needs every owner of the partition. So every write that
     /// any owner has is kept. A directory that lacks a start of its store stays refused.
     Readmit(ReadmitArgs),
+}
+
+/// Arguments of `kv compact`.
+#[derive(Debug, Args)]
+pub(crate) struct CompactArgs {
+    /// The nodes to compact. Default: all.
+    #[arg(value_name = "NODE")]
+    pub nodes: Vec<String>,
+    /// Compact also if other owners cannot serve a node's partitions. Their requests then wait, and may time out.
+    #[arg(long)]
+    pub force: bool,
+    /// The admin listener.
+    #[command(flatten)]
+    pub admin: AdminArgs,
 }
 
 /// Arguments of `kv readmit`.

@@ -90,6 +90,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
                 None => commands::runtime()?.block_on(commands::kv::dump_live(args.admin, args.owned)),
             },
             Some(KvCommand::Restore(args)) => commands::runtime()?.block_on(commands::restore::run(&args)),
+            Some(KvCommand::Compact(args)) => commands::runtime()?.block_on(commands::compact::run(&args)),
             Some(KvCommand::Readmit(args)) => commands::kv::readmit(&args.dir),
             None => commands::kv::run(&args.run),
         },

@@ -1,6 +1,7 @@
 //! The JSON types of the admin API, shared by the listener and by the commands that ask it. New fields must have a
 //! default, because the listener and the command may have different versions.
 
+mod disk;
 mod findings;
 mod pools;
 
@@ -10,6 +11,7 @@ use std::net::IpAddr;
 use ringway_topology::Algorithm;
 use serde::{Deserialize, Serialize};
 
+pub use self::disk::{CompactedView, CompactionOrder, DiskView};
 pub use self::findings::{CauseView, FindingView, Level, ProtocolView};
 pub use self::pools::{
     LookupView, MissingPoolView, OldProcessView, PlaceView, PoolExplanationView, PoolView, PoolsView,
@@ -183,6 +185,9 @@ pub struct HereView {
     /// How long the node waits for CPU time; `None` from earlier versions, and if the kernel does not report it.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub cpu_wait: Option<CpuWaitView>,
+    /// The node's disk space; `None` from earlier versions.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub disk: Option<DiskView>,
 }
 
 /// The share of the time in which a node's most delayed thread was runnable and got no CPU.

@@ -169,6 +169,8 @@ fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Fi
     }
 }
 
+const MAKE_SPACE: &str = "free space on it, delete values, or start more nodes";
+
 /// A node with a fault of its disk, its process or its network. Other owners lead its partitions.
 fn impaired_node(node: &NodeView) -> Option<Finding> {
     let (id, subject) = (&node.id, of_node(&node.id));
@@ -180,7 +182,7 @@ fn impaired_node(node: &NodeView) -> Option<Finding> {
         }
         "disk_full" => {
             let fault = format!("the disk of {id} is full: it takes no values and no copies");
-            Finding::warning(Code::DiskFull, subject, fault, "free space on it")
+            Finding::warning(Code::DiskFull, subject, fault, MAKE_SPACE)
         }
         name => {
             let (fault, remedy) = Impairment::named(name)?.words();
@@ -209,6 +211,10 @@ fn paused_moves(claims: &ClaimsView) -> Finding {
 /// What only the storage nodes themselves know.
 pub(super) fn report_findings(nodes: &NodeFacts<'_>, map: &MapView) -> Vec<Finding> {
     let NodeFacts { reports, fetched_by, unserved, lagging } = *nodes;
+    if map.claims.is_none() {
+        // In `derived` ownership, a report has only the disk.
+        return low_disks(reports, map);
+    }
     let mut findings: Vec<_> = unserved_partitions(unserved, map).into_iter().collect();
     let is_lasting = |finding: &Finding| {
         finding.code != Code::CopiesLag
@@ -227,8 +233,27 @@ pub(super) fn report_findings(nodes: &NodeFacts<'_>, map: &MapView) -> Vec<Findi
         }));
         findings.extend(unknown_disks(reports, map));
     }
+    findings.extend(low_disks(reports, map));
     findings.extend(wrong_clocks(fetched_by, reports));
     findings
+}
+
+/// One warning for each node whose disk is nearly full. A full disk has a finding of its own.
+fn low_disks(reports: &NodeReports, map: &MapView) -> Vec<Finding> {
+    let warning = |node: &NodeView| {
+        let disk = reports.by_node.get(&node.id)?.disk?;
+        if !disk.low || node.impaired.as_deref() == Some(Impairment::DiskFull.as_str()) {
+            return None;
+        }
+        let fault = format!(
+            "the disk of {} is nearly full: it has room for {} beside its database of {}",
+            node.id,
+            text::bytes(disk.spare_bytes),
+            text::bytes(disk.database_bytes)
+        );
+        Some(Finding::warning(Code::DiskLow, of_node(&node.id), fault, MAKE_SPACE))
+    };
+    map.nodes.iter().filter_map(warning).collect()
 }
 
 /// The problems of partitions that cannot be served or lack copies, according to their claims.

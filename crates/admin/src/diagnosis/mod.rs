@@ -21,7 +21,7 @@ pub(crate) mod latency;
 mod process;
 pub(crate) mod requests;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 pub(crate) mod unusual;
 
 use ringway_reason::finding::{Code, Finding};

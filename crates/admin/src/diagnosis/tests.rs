@@ -1,7 +1,7 @@
 //! The rules about clusters, through [`diagnose`].
 
 use super::*;
-use crate::api::{ClaimsView, ClusterSettingsView, HeldBackView, HereView, ServiceView};
+use crate::api::{ClaimsView, ClusterSettingsView, DiskView, HeldBackView, HereView, NodeView, ServiceView};
 
 fn problems(members: &MembersView, map: &MapView) -> Vec<Finding> {
     let findings = diagnose(Facts { members, map, own: None, nodes: None }).findings;
@@ -17,7 +17,7 @@ fn unserved(partitions: &[u32], map: &MapView) -> Option<Finding> {
     of_reports(&NodeReports::default(), partitions, map).into_iter().find(|it| it.code == Code::NoPrimary)
 }
 
-pub(super) fn map() -> MapView {
+pub(crate) fn map() -> MapView {
     MapView {
         cluster: ClusterSettingsView {
             name: "shop".into(),
@@ -44,6 +44,14 @@ pub(super) fn map() -> MapView {
             here: None,
         }),
     }
+}
+
+pub(crate) fn node(id: &str) -> NodeView {
+    let json = serde_json::json!({
+        "id": id, "zone": "a", "weight": 1, "store": "old", "data": "", "phase": "active",
+        "health": "alive", "primaries": 1, "owned": 4,
+    });
+    serde_json::from_value(json).unwrap()
 }
 
 pub(super) fn members() -> MembersView {
@@ -131,14 +139,25 @@ fn unreadable_replication_log_is_reported_with_its_node_and_partition() {
 }
 
 #[test]
-fn node_with_a_data_disk_unknown_to_the_cluster_is_reported() {
-    let node = |id: &str| {
-        let json = serde_json::json!({
-            "id": id, "zone": "a", "weight": 1, "store": "old", "data": "", "phase": "active",
-            "health": "alive", "primaries": 1, "owned": 4,
-        });
-        serde_json::from_value(json).unwrap()
+fn nearly_full_disk_is_a_warning_in_both_kinds_of_ownership() {
+    let report = |low| {
+        let disk = DiskView { low, spare_bytes: 1 << 30, database_bytes: 9 << 30, ..DiskView::default() };
+        HereView { disk: Some(disk), ..HereView::default() }
     };
+    let by_node = [("n1", false), ("n2", true), ("n3", true)].map(|(id, low)| (id.to_owned(), report(low)));
+    let reports = NodeReports { by_node: by_node.into(), ..NodeReports::default() };
+    for claims in [map().claims, None] {
+        let mut map = MapView { nodes: ["n1", "n2", "n3"].map(node).into(), claims, ..map() };
+        map.nodes[2].impaired = Some("disk_full".to_owned());
+        let findings = of_reports(&reports, &[], &map);
+        let codes: Vec<_> = findings.iter().map(|it| (it.code, it.subject.backend().unwrap())).collect();
+        assert_eq!(codes, [(Code::DiskFull, "n3"), (Code::DiskLow, "n2")]);
+        assert!(findings[1].fault.contains("room for 1.0 GiB"), "{}", findings[1].fault);
+    }
+}
+
+#[test]
+fn node_with_a_data_disk_unknown_to_the_cluster_is_reported() {
     let map = MapView { nodes: ["n1", "n2", "n3", "n4"].map(node).into(), ..map() };
     let report = |store: &str| HereView { store: Some(store.to_owned()), ..HereView::default() };
     let by_node = [("n1".to_owned(), report("old")), ("n2".to_owned(), report("new"))].into();

@@ -304,7 +304,8 @@ pub(super) fn ask_nodes_after_scrape(state: &Arc<AdminState>) {
 fn begin_reports(state: &Arc<AdminState>, step: u64) {
     let map = state.sources.snapshot.load();
     let is_due = state.overview.reports().next_step.is_some_and(|next| step >= next);
-    if map.settings().ownership == Ownership::Derived || !is_due {
+    let has_storage_nodes = state.sources.member.is_some();
+    if !has_storage_nodes || !is_due {
         return;
     }
     state.overview.reports().next_step = None;
@@ -317,7 +318,10 @@ fn begin_reports(state: &Arc<AdminState>, step: u64) {
         let pause = REPORT_STEPS_MIN.max(map.nodes().len() as u64 / REPORTS_PER_STEP);
         let next_step = state.overview.steps.load(Ordering::Relaxed) + pause;
         let mut known = state.overview.reports();
-        known.finish(reports, map.settings().partitions.get(), next_step);
+        // In `derived` ownership, a report has only the disk.
+        let is_claimed = map.settings().ownership == Ownership::Claimed;
+        let reported_partitions = if is_claimed { map.settings().partitions.get() } else { 0 };
+        known.finish(reports, reported_partitions, next_step);
         sources.unserved.store(known.unserved.len() as u64, Ordering::Relaxed);
     });
 }

@@ -79,6 +79,7 @@ const AWAITED_WORDS = {
   data_port_blocked: 'other nodes cannot connect to its data port; open the port in the firewall',
   link_flaps: 'it fell silent again and again',
   crash_loop: 'it keeps crashing; find the cause in its messages',
+  compacting: 'it compacts its database; wait, and stop no other node meanwhile',
   store_fails: 'its disk fails; replace it',
   not_ready: 'it is not ready yet',
   suspect: 'it does not respond',

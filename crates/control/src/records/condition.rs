@@ -28,11 +28,13 @@ pub enum Impairment {
     LinkFlaps,
     /// The node has crashed again and again soon after its start.
     CrashLoop,
+    /// The node compacts its database, or is about to.
+    Compacting,
 }
 
 impl Impairment {
     /// All values, in the order of their numbers in a record.
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::DiskFull,
         Self::DiskSlow,
         Self::StoreFails,
@@ -40,6 +42,7 @@ impl Impairment {
         Self::DataPortBlocked,
         Self::LinkFlaps,
         Self::CrashLoop,
+        Self::Compacting,
     ];
 
     /// The stable name, in JSON and in metrics.
@@ -53,6 +56,7 @@ impl Impairment {
             Self::DataPortBlocked => "data_port_blocked",
             Self::LinkFlaps => "link_flaps",
             Self::CrashLoop => "crash_loop",
+            Self::Compacting => "compacting",
         }
     }
 
@@ -82,6 +86,7 @@ impl Impairment {
                 "check its network; it leads again within 4 minutes after the last fault",
             ),
             Self::CrashLoop => ("it keeps crashing", "find the cause in its messages before each crash"),
+            Self::Compacting => ("it compacts its database", "wait, and stop no other node meanwhile"),
         }
     }
 

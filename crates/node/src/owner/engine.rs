@@ -26,6 +26,7 @@ use ringway_topology::{Epoch, Owner, Partition};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::{Instant, Sleep};
 
+use super::compaction::CompactionStage;
 use super::disk_watch::DiskWatch;
 use super::links::Links;
 use super::mailbox::ClaimMailbox;
@@ -94,6 +95,11 @@ pub(crate) enum EngineRequest {
     TryEndProbation(oneshot::Sender<bool>),
     /// Hand over every led partition, regardless of the desired placement.
     HandOver,
+    /// Enter a stage of a compaction, and reply when it is in force.
+    Compaction {
+        stage: CompactionStage,
+        reply: oneshot::Sender<()>,
+    },
     /// Force claims without a majority: for one partition, or for every stuck one.
     Force {
         partition: Option<Partition>,
@@ -186,6 +192,7 @@ pub(crate) struct Engine<S> {
     /// The disk counts as hung when `ticks_without_disk` exceeds this number.
     pub(crate) ticks_without_disk_max: u32,
     pub(crate) is_stopping: bool,
+    pub(crate) compaction: CompactionStage,
     pub(crate) is_disk_full: bool,
     pub(crate) is_disk_faulty: bool,
     pub(crate) flap_damper: FlapDamper,
@@ -278,6 +285,10 @@ impl<S: ReplicaStore> Engine<S> {
                 // The router repeats its request.
                 EngineRequest::RequestWaits(_) => {}
                 EngineRequest::HandOver => self.is_stopping = true,
+                EngineRequest::Compaction { stage, reply } => {
+                    self.compaction = stage;
+                    let _ = reply.send(());
+                }
             }
         }
     }
@@ -381,7 +392,7 @@ impl<S: ReplicaStore> Engine<S> {
                 if self.ownership.elections_waiting() > 0 {
                     self.ownership.handle_waiting_request(now, partition);
                 }
-                let _ = reply.send(self.ownership.admit_any_read(now, partition, epoch));
+                let _ = reply.send(self.admit_any_read(now, partition, epoch));
             }
             EngineRequest::RequestWaits(partition) => self.ownership.handle_waiting_request(now, partition),
             EngineRequest::Query(query) => query(&self.ownership, now),
@@ -400,7 +411,28 @@ impl<S: ReplicaStore> Engine<S> {
                 self.is_stopping = true;
                 self.apply_desired_placement();
             }
+            EngineRequest::Compaction { stage, reply } => {
+                self.compaction = stage;
+                self.update_health(now);
+                let _ = reply.send(());
+            }
         }
+    }
+
+    /// Around a compaction, only a primary serves `any` reads. After a refusal the router tries the other owners.
+    fn admit_any_read(
+        &self,
+        now: Duration,
+        partition: Partition,
+        epoch: Epoch,
+    ) -> Result<Duration, Admission> {
+        let staleness = self.ownership.admit_any_read(now, partition, epoch)?;
+        if self.compaction == CompactionStage::Idle
+            || self.ownership.admit_read(now, partition, epoch) == Admission::Serve
+        {
+            return Ok(staleness);
+        }
+        Err(Admission::Wait(self.ownership.claim(partition).cloned()))
     }
 
     fn take_inbound(&mut self, inbound: PeerBatch) {
@@ -518,7 +550,8 @@ impl<S: ReplicaStore> Engine<S> {
     /// *Errors*: the disk hangs. Leases do not depend on the disk, so a primary that cannot write would keep its
     /// partitions for ever. When the process ends, other owners take over.
     fn tick(&mut self, now: Duration) -> Result<(), StoreError> {
-        let is_idle = self.batches_in_flight == 0 || !self.store.has_room();
+        let is_idle =
+            self.batches_in_flight == 0 || !self.store.has_room() || self.compaction.occupies_store();
         self.ticks_without_disk = if is_idle { 0 } else { self.ticks_without_disk + 1 };
         if self.ticks_without_disk > self.ticks_without_disk_max {
             let hang_duration = TICK * self.ticks_without_disk_max;
@@ -526,7 +559,7 @@ impl<S: ReplicaStore> Engine<S> {
                 "nothing was written for {hang_duration:?} although there is room: the disk hangs"
             )));
         }
-        self.update_health(now, !self.store.has_room_after(self.unwritten.total()));
+        self.update_health(now);
         self.links.close_idle();
         self.operator_log.write();
         let gauges = self.gauges(now);
@@ -535,28 +568,18 @@ impl<S: ReplicaStore> Engine<S> {
     }
 
     /// Tells the protocol and gossip about a fault of this node. Other owners then lead its partitions.
-    fn update_health(&mut self, now: Duration, is_disk_full: bool) {
-        let failures = self.outputs.counters.store_failures.get();
-        // A stopping node closes its data port before the last requests have ended.
-        let is_stopping = self.is_stopping || self.inputs.desired_placement.borrow().stopping;
-        // A flood fills the accept queue of a node that lacks CPU time.
-        let is_flooded = CpuUse::latest().is_some_and(CpuUse::is_short);
-        let is_blocked = !is_stopping && !is_flooded && self.links.data_port.is_blocked(now);
-        self.disk_watch.data_port_checked(is_blocked);
-        let others = self.links.cpu_reports.recent(now);
-        if let Some(own) = CpuUse::latest() {
-            self.disk_watch.cpu_measured(own, &others);
-        }
-        let is_flapping = self.flap_damper.is_flapping(now, self.ownership.lead_losses());
-        let fault = self.disk_watch.check(now, failures, self.ownership.quickest_append());
-        let fault = fault.or(is_flapping.then_some(Impairment::LinkFlaps));
+    fn update_health(&mut self, now: Duration) {
+        let is_disk_full = self.compaction == CompactionStage::Replaced
+            || !self.store.has_room_after(self.unwritten.total());
+        let is_compacting = self.compaction != CompactionStage::Idle;
+        let fault = if is_compacting { Some(Impairment::Compacting) } else { self.find_fault(now) };
         if std::mem::replace(&mut self.is_disk_full, is_disk_full) != is_disk_full {
             self.ownership.handle_disk_full(now, is_disk_full);
         }
         if std::mem::replace(&mut self.is_disk_faulty, fault.is_some()) != fault.is_some() {
             self.ownership.handle_disk_sick(now, fault.is_some());
         }
-        let impairment = if is_disk_full { Some(Impairment::DiskFull) } else { fault };
+        let impairment = if is_disk_full && !is_compacting { Some(Impairment::DiskFull) } else { fault };
         let publish_if_changed =
             |published: &mut Option<Impairment>| std::mem::replace(published, impairment) != impairment;
         if !self.outputs.impaired.send_if_modified(publish_if_changed) {
@@ -573,6 +596,24 @@ impl<S: ReplicaStore> Engine<S> {
                 tracing::warn!("other owners lead this node's partitions, because {fault}: {remedy}");
             }
         }
+    }
+
+    /// A fault of this node other than a full disk.
+    fn find_fault(&mut self, now: Duration) -> Option<Impairment> {
+        let failures = self.outputs.counters.store_failures.get();
+        // A stopping node closes its data port before the last requests have ended.
+        let is_stopping = self.is_stopping || self.inputs.desired_placement.borrow().stopping;
+        // A flood fills the accept queue of a node that lacks CPU time.
+        let is_flooded = CpuUse::latest().is_some_and(CpuUse::is_short);
+        let is_blocked = !is_stopping && !is_flooded && self.links.data_port.is_blocked(now);
+        self.disk_watch.data_port_checked(is_blocked);
+        let others = self.links.cpu_reports.recent(now);
+        if let Some(own) = CpuUse::latest() {
+            self.disk_watch.cpu_measured(own, &others);
+        }
+        let is_flapping = self.flap_damper.is_flapping(now, self.ownership.lead_losses());
+        let fault = self.disk_watch.check(now, failures, self.ownership.quickest_append());
+        fault.or(is_flapping.then_some(Impairment::LinkFlaps))
     }
 
     fn gauges(&mut self, now: Duration) -> Gauges {

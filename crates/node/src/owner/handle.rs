@@ -15,6 +15,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 
+use super::compaction::CompactionStage;
 use super::engine::{EngineRequest, ForceOutcome, ReadCheck};
 use super::mailbox::ClaimMailbox;
 use super::permits::ReadPermitTable;
@@ -268,6 +269,15 @@ impl OwnerHandle {
             }
             tokio::time::sleep(HAND_OVER_PERIOD).await;
         }
+    }
+
+    /// Tells the protocol how far a compaction of the store is, and waits until that is in force. The caller must end
+    /// with [`CompactionStage::Idle`].
+    pub async fn set_compaction(&self, stage: CompactionStage) {
+        let (reply, response) = oneshot::channel();
+        // Both fail only if the node has stopped.
+        let _ = self.requests.send(EngineRequest::Compaction { stage, reply }).await;
+        let _ = response.await;
     }
 
     /// Forces a claim without a majority, from this node's own data: for one partition, or for every stuck

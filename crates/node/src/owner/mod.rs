@@ -16,6 +16,7 @@
 //!
 //! Every queue is bounded; docs/reference/node-contract.md says what happens to requests and messages beyond the bounds.
 
+mod compaction;
 mod disk_watch;
 pub(crate) mod engine;
 pub(crate) mod entries;
@@ -69,6 +70,7 @@ use permits::{ReadPermitTable, ReadPermitWriter};
 use stats::Counters;
 use unwritten::UnwrittenBytes;
 
+pub use compaction::CompactionStage;
 pub use engine::ForceOutcome;
 pub(crate) use engine::ReadCheck;
 pub(crate) use handle::OwnerUnavailable;
@@ -408,6 +410,7 @@ impl<S: ReplicaStore> EngineThread<S> {
             ticks_without_disk: 0,
             ticks_without_disk_max: ticks(disk_silence_max),
             is_stopping: false,
+            compaction: CompactionStage::Idle,
             is_disk_full: false,
             is_disk_faulty: starts_impaired,
             flap_damper: FlapDamper::default(),

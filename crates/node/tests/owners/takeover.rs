@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use http::{Method, StatusCode};
 use ringway_control::Impairment;
-use ringway_node::OwnerHandle;
+use ringway_node::{CompactionStage, OwnerHandle};
 use ringway_topology::Partition;
 
 use crate::cluster::{Cluster, DISK_SILENCE_MAX, PARTITIONS, send, wait_until};
@@ -205,6 +205,35 @@ async fn node_without_a_majority_refuses_requests() {
             || text.lines().any(|line| line == "ringway_owner_led 0")
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn compacting_node_hands_over_and_outlives_the_silence_of_its_store() {
+    let cluster = Cluster::with_short_lease(3, 3).await;
+    assert_eq!(cluster.request(0, Method::PUT, "a", "one").await.status, StatusCode::CREATED);
+    let first = &cluster.slots[0];
+    let owner = first.owner_handle();
+    owner.set_compaction(CompactionStage::HandingOver).await;
+    assert_eq!(*owner.impaired().borrow(), Some(Impairment::Compacting));
+    wait_until("other nodes lead", async || owner.led().await == 0).await;
+    let partition = cluster.partition_of("a");
+    let read_any = async || {
+        let epoch = cluster.claim(partition).epoch.0;
+        cluster.routed(0, Method::GET, "a", "", epoch, &[("ringway-reads", "any")]).await
+    };
+    assert_eq!(cluster.request(1, Method::PUT, "a", "two").await.status, StatusCode::NO_CONTENT);
+    wait_until("it follows", async || first.store.value(partition, b"a").unwrap() == "two").await;
+    assert_eq!(read_any().await.status, StatusCode::MISDIRECTED_REQUEST, "the read would wait for the store");
+
+    owner.set_compaction(CompactionStage::Replaced).await;
+    first.store.hangs.store(true, Ordering::Relaxed);
+    // Only deletes still reach its store.
+    assert_eq!(cluster.request(1, Method::DELETE, "a", "").await.status, StatusCode::NO_CONTENT);
+    assert_eq!(cluster.request(1, Method::PUT, "a", "three").await.status, StatusCode::CREATED);
+    tokio::time::sleep(DISK_SILENCE_MAX + Duration::from_secs(3)).await;
+    assert!(first.node.as_ref().unwrap().failure().borrow().is_none(), "its disk does not hang");
+    owner.set_compaction(CompactionStage::Idle).await;
+    assert_eq!(*owner.impaired().borrow(), None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,6 +3,7 @@
 pub(crate) mod addresses;
 pub(crate) mod announce;
 pub(crate) mod check;
+pub(crate) mod compact;
 pub(crate) mod completion;
 pub(crate) mod demo;
 pub(crate) mod events;

@@ -257,11 +257,14 @@ async fn fetch_cluster(admin: &mut AdminClient) -> Result<(Cluster, Vec<FindingV
         // Earlier versions do not have this page.
         let hot = admin.get("/v1/hot").await.ok();
         let (mut reports, mut unserved) = (NodeReports::default(), Vec::new());
-        if map.claims.is_some() {
+        let has_storage_nodes = members.backends.is_none();
+        if has_storage_nodes {
             reports = fetch_reports(&members, map.own_report()).await;
             let at_ms = map.own_report().and_then(|report| report.at_ms);
             let offset = at_ms.map(|at_ms| (members.asked.clone(), clock_offset_ms(at_ms, &asked)));
             reports.clock_offsets_ms.extend(offset);
+        }
+        if map.claims.is_some() {
             unserved = reports.unserved(map.cluster.partitions);
             // Only partitions that are unserved in every check are a problem.
             unserved
@@ -269,7 +272,7 @@ async fn fetch_cluster(admin: &mut AdminClient) -> Result<(Cluster, Vec<FindingV
         }
         let nodes =
             NodeFacts { reports: &reports, fetched_by: "this machine", unserved: &unserved, lagging: None };
-        let nodes = map.claims.as_ref().map(|_| nodes);
+        let nodes = has_storage_nodes.then_some(nodes);
         let findings = diagnose(Facts { members: &members, map: &map, own: None, nodes }).findings;
         let mut problems = findings.iter().filter(|finding| !finding.is_warning());
         let is_passing =

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use anyhow::Context;
 use futures_util::future::BoxFuture;
 use ringway_admin::NodeStore;
-use ringway_kv::{FATAL_EXIT_CODE, KvOptions, KvStore, LiveDump, OpenError, ReplicatedStore};
+use ringway_kv::{
+    Compacted, DiskSpace, FATAL_EXIT_CODE, KvOptions, KvStore, LiveDump, OpenError, ReplicatedStore,
+};
 use ringway_node::StoreError;
 use ringway_topology::{Ownership, Partition, StoreId};
 use tokio::sync::oneshot;
@@ -75,6 +77,20 @@ impl NodeStore for Store {
         match self {
             Self::Plain(store) => store.spare_bytes(),
             Self::Replicated(store) => store.spare_bytes(),
+        }
+    }
+
+    fn disk_space(&self) -> Option<DiskSpace> {
+        Some(match self {
+            Self::Plain(store) => store.disk_space(),
+            Self::Replicated(store) => store.disk_space(),
+        })
+    }
+
+    fn compact(&self) -> BoxFuture<'_, Result<Compacted, StoreError>> {
+        match self {
+            Self::Plain(store) => Box::pin(store.compact()),
+            Self::Replicated(store) => Box::pin(store.compact()),
         }
     }
 
