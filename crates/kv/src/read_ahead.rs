@@ -1,6 +1,6 @@
 //! Reads a snapshot faster than a slow reader takes its content, so that the snapshot ends soon.
 //!
-//! The engine does not reuse pages that were freed after the oldest snapshot, and its file never shrinks. If a snapshot
+//! The engine does not reuse pages that were freed after the oldest snapshot. If a snapshot
 //! lasted as long as a backup over a slow network, the file would grow with every write during that time.
 //!
 //! For [`SNAPSHOT_AGE_MAX`], a task stays one block ahead of the reader. After that, it puts the rest of the snapshot

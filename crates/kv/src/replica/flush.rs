@@ -2,9 +2,10 @@
 
 use redb::{ReadableTable, WriteTransaction};
 use ringway_node::replica::ExportedValue;
+use ringway_topology::Partition;
 
 use super::memory::{ChangedRows, MemtableValue};
-use super::record::{DataGeneration, WalCheckpoint, encode_entry, encode_round, pieces};
+use super::record::{DataGeneration, PartitionState, WalCheckpoint, encode_entry, encode_round, pieces};
 use super::tables::{META_ROUND, META_WAL, ReplicaTables, log_range};
 use crate::engine::{EngineError, META_TOTALS};
 use crate::record::{Totals, ValueContent, ValueHead};
@@ -17,10 +18,21 @@ pub(super) trait Ids {
     fn peek_next(&self) -> u64;
 }
 
+/// What the database keeps of the log entries that are applied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum AppliedEntries {
+    /// They stay until the protocol trims them.
+    Kept,
+    /// The stored logs are trimmed up to the applied entry, so that a value is written only once. The protocol has the
+    /// entries in memory, for owners that lag.
+    Trimmed,
+}
+
 /// Writes rows, together with the checkpoint that says which part of the log the engine does not hold.
 pub(super) fn write_rows(
     txn: &WriteTransaction,
     rows: &ChangedRows,
+    applied_entries: AppliedEntries,
     checkpoint: WalCheckpoint,
     ids: &impl Ids,
 ) -> Result<(), EngineError> {
@@ -30,7 +42,7 @@ pub(super) fn write_rows(
     }
     for (partition, state) in &rows.states {
         match state {
-            Some(state) => drop(tables.states.insert(partition.0, state.encode(*partition).as_slice())?),
+            Some(state) => write_state(&mut tables, *partition, *state, applied_entries)?,
             None => drop(tables.states.remove(partition.0)?),
         }
     }
@@ -41,7 +53,7 @@ pub(super) fn write_rows(
             false => drop(tables.stale.remove(key)?),
         }
     }
-    write_log(&mut tables, rows)?;
+    write_log(&mut tables, rows, applied_entries)?;
     for (head_key, value) in &rows.values {
         write_value(&mut tables, head_key, value.as_deref(), ids)?;
     }
@@ -80,11 +92,33 @@ pub(super) fn mend_value(
     Ok(())
 }
 
-fn write_log(tables: &mut ReplicaTables<'_>, rows: &ChangedRows) -> Result<(), EngineError> {
+fn write_state(
+    tables: &mut ReplicaTables<'_>,
+    partition: Partition,
+    mut state: PartitionState,
+    applied_entries: AppliedEntries,
+) -> Result<(), EngineError> {
+    if applied_entries == AppliedEntries::Trimmed {
+        state.trimmed = state.applied;
+        let generation = DataGeneration { partition, number: state.generation };
+        tables.logs.retain_in(log_range(generation, 0, state.applied.seq), |_, _| false)?;
+    }
+    tables.states.insert(partition.0, state.encode(partition).as_slice())?;
+    Ok(())
+}
+
+fn write_log(
+    tables: &mut ReplicaTables<'_>,
+    rows: &ChangedRows,
+    applied_entries: AppliedEntries,
+) -> Result<(), EngineError> {
     for (generation, first, last) in &rows.cuts {
         tables.logs.retain_in(log_range(*generation, *first, *last), |_, _| false)?;
     }
     for ((generation, seq), entry) in &rows.entries {
+        if applied_entries == AppliedEntries::Trimmed && rows.is_applied(*generation, *seq) {
+            continue;
+        }
         for (number, piece) in pieces(*generation, *seq, &encode_entry(entry)) {
             let key = (generation.partition.0, generation.number, *seq, number);
             tables.logs.insert(key, piece.as_slice())?;

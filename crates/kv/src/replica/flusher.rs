@@ -20,7 +20,7 @@ use ringway_topology::Partition;
 use tokio::sync::oneshot;
 
 use super::copy_rows::{CopyRow, write_copies};
-use super::flush::{mend_value, write_rows};
+use super::flush::{AppliedEntries, mend_value, write_rows};
 use super::memory::{ChangedRows, MemtableLookup};
 use super::record::{DataGeneration, PartitionState, WalCheckpoint};
 use super::recover::read_stale;
@@ -202,7 +202,7 @@ impl Flusher {
             shared.check_disk();
             let timer = shared.metrics.flush_duration.start_timer();
             let written = shared.engine.write(|txn| {
-                write_rows(&txn, rows, checkpoint, &*shared)?;
+                write_rows(&txn, rows, AppliedEntries::Trimmed, checkpoint, &*shared)?;
                 Ok(txn.commit()?)
             });
             match written {

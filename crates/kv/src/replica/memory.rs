@@ -116,6 +116,12 @@ impl ChangedRows {
         self.routers.insert((generation, id), router);
     }
 
+    /// Whether these rows apply an entry of the partition's current data.
+    pub(super) fn is_applied(&self, generation: DataGeneration, seq: u64) -> bool {
+        let state = self.states.get(&generation.partition).copied().flatten();
+        state.is_some_and(|state| state.generation == generation.number && seq <= state.applied.seq)
+    }
+
     /// Adds the rows of a later group.
     fn merge(&mut self, later: Self) {
         self.bytes += later.bytes;

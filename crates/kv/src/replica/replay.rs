@@ -10,7 +10,7 @@ use redb::{ReadTransaction, ReadableTable};
 use ringway_topology::StoreId;
 
 use super::batch::{CommittedStates, GroupBuilder, GroupChanges};
-use super::flush::{Ids, write_rows};
+use super::flush::{AppliedEntries, Ids, write_rows};
 use super::memory::Memtable;
 use super::ops::{LoggedChange, read_changes};
 use super::record::WalCheckpoint;
@@ -152,7 +152,8 @@ fn replay(
     }
     let changes = group.finish();
     engine.write(|txn| {
-        write_rows(&txn, &changes.rows, checkpoint, ids)?;
+        // After a power cut, another owner may lack the last entries.
+        write_rows(&txn, &changes.rows, AppliedEntries::Kept, checkpoint, ids)?;
         Ok(txn.commit()?)
     })?;
     Ok(changes)

@@ -425,7 +425,7 @@ impl ReplicaStore for ReplicatedStore {
         self.shared.has_disk_space() && self.shared.backpressure.load(Ordering::Acquire) == 0
     }
 
-    /// An entry becomes two rows: one in the log, and the value. A row can take twice its size in the engine's pages.
+    /// An entry may become two rows: one in the log, and the value. A row can take twice its size in the engine's pages.
     /// Rows on their way may use half of `free_bytes_min`, and the other half stays for deletes.
     fn has_room_after(&self, unwritten_bytes: u64) -> bool {
         let shared = &*self.shared;

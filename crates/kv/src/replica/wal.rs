@@ -8,8 +8,8 @@
 //!
 //! Both files are written in full when they are created. On a file system that writes in place, an append then needs no
 //! disk space, and its fsync writes no metadata of the file system. Only a group longer than a file makes the file
-//! grow. After a file was written or read as a whole, it is dropped from the page cache. The kernel would otherwise
-//! keep it in large folios, and write a whole folio for each record.
+//! grow. Before each generation, its file is dropped from the page cache. The kernel would otherwise keep it in the
+//! large folios of earlier reads and writes, and dirty a whole folio for each record.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -42,7 +42,9 @@ const MAGIC: [u8; 8] = *b"ringwal1";
 /// Magic, store, number of the file, size at creation, checksum.
 const HEADER_BYTES: usize = 8 + 16 + 8 + 8 + 8;
 /// Offset of the first record. The page before it has the header, which is written only once.
-pub(super) const FIRST_RECORD_OFFSET: u64 = 4_096;
+pub(super) const FIRST_RECORD_OFFSET: u64 = PAGE_BYTES;
+/// An append fills its last page with zeros.
+const PAGE_BYTES: u64 = 4_096;
 /// Checksum, generation, sequence, durable sequence, length.
 pub(super) const RECORD_HEADER_BYTES: usize = 8 + 8 + 8 + 8 + 8;
 /// Records begin at multiples of this.
@@ -161,6 +163,9 @@ impl Wal {
         self.buffer.extend_from_slice(group);
         let sum = checksum(self.seed, sequence, &self.buffer[8..]);
         self.buffer[..8].copy_from_slice(&sum.to_le_bytes());
+        // The kernel reads a page from the disk before it changes a part of it.
+        let end = (self.next_offset + self.buffer.len() as u64).next_multiple_of(PAGE_BYTES);
+        self.buffer.resize((end - self.next_offset) as usize, 0);
         #[cfg(test)]
         if self.disk.faults.log_full.load(std::sync::atomic::Ordering::Relaxed) {
             return Err(io::ErrorKind::StorageFull.into());
@@ -192,6 +197,7 @@ impl Wal {
         self.generation += 1;
         self.base = self.last_sequence;
         self.next_offset = FIRST_RECORD_OFFSET;
+        drop_from_page_cache(self.file());
         WalCheckpoint { generation: self.generation, base: self.base }
     }
 

@@ -73,7 +73,7 @@ async fn check(store: &ReplicatedStore, seq: u64) {
     let found = recover(store);
     assert_eq!(found.round, seq);
     assert_eq!(found.partitions[0].applied, if seq == 0 { Position::ZERO } else { at(seq) });
-    assert_eq!(found.partitions[0].log.len() as u64, seq);
+    assert_eq!(found.partitions[0].trimmed.seq + found.partitions[0].log.len() as u64, seq);
 }
 
 #[tokio::test]

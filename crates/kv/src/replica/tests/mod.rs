@@ -257,6 +257,24 @@ async fn log_and_values_are_recovered_after_a_crash() {
 }
 
 #[tokio::test]
+async fn flush_stores_only_the_log_entries_that_are_not_applied() {
+    use redb::ReadableTableMetadata as _;
+    let (_dir, store) = new();
+    let entries: Vec<_> = (1..=5).map(|seq| entry(seq, None, &put(&[seq as u8], b"x"))).collect();
+    let stored_rows = || {
+        let count = |txn: &ReadTransaction| Ok(txn.open_table(crate::replica::tables::LOGS)?.len()?);
+        store.shared.engine.read(count).unwrap()
+    };
+    write(&store, vec![acceptor(P), log(P, entries.clone()), apply(P, entries[..2].to_vec())]).await;
+    let found = recovered(&store, P);
+    assert_eq!((found.trimmed, &found.log[..], stored_rows()), (at(2), &entries[2..], 3));
+    write(&store, vec![apply(P, entries[2..4].to_vec()), DiskOp::Trim { partition: P, through: at(1) }])
+        .await;
+    let found = recovered(&store, P);
+    assert_eq!((found.trimmed, &found.log[..], stored_rows()), (at(4), &entries[4..], 1));
+}
+
+#[tokio::test]
 async fn conflicting_log_entries_are_replaced_by_those_of_a_later_epoch() {
     let (dir, store) = new();
     let old: Vec<_> = (1..=5).map(|seq| entry(seq, None, &put(b"k", &value(200_000, seq as u8)))).collect();

@@ -154,8 +154,12 @@ async fn run(steps: Vec<Step>) {
 /// Checks what a start recovers.
 fn check_recovered(store: &ReplicatedStore, model: &Model) {
     let found = recovered(store, P);
-    assert_eq!((found.trimmed.seq, found.applied.seq), (model.trimmed, model.applied));
-    assert_eq!(found.log, model.log);
+    assert_eq!(found.applied.seq, model.applied);
+    assert!(
+        (model.trimmed..=model.applied).contains(&found.trimmed.seq),
+        "only applied entries may be trimmed"
+    );
+    assert_eq!(found.log, model.log[(found.trimmed.seq - model.trimmed) as usize..]);
 }
 
 async fn check(store: &ReplicatedStore, model: &Model) {
