@@ -522,12 +522,15 @@ impl Replica {
         }
     }
 
-    /// Whether the term has had no write, and the owner is up to date or silent. The short first pauses would then cost
-    /// more than the election itself.
+    /// Whether the owner has the last entry and was told of its commit, or is silent in a term without a write. The short
+    /// first pauses would then cost more than the write or the election itself.
     fn needs_only_heartbeats(&self, node: &Node, owner: &Owner, progress: &FollowerProgress) -> bool {
         let last = self.log.last().seq;
         let is_unwritten = self.log.get(last).is_some_and(|entry| entry.op == Op::Empty);
-        is_unwritten && (progress.matched == last || node.is_silent(owner))
+        if progress.matched == last {
+            return is_unwritten || progress.commit_sent == last;
+        }
+        is_unwritten && node.is_silent(owner)
     }
 
     /// Schedules the next message. The first pause is short while entries are unacknowledged, and four times as long
