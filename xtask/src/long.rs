@@ -22,6 +22,7 @@ use crate::table_changes;
 use crate::test::{END_TO_END, Tally};
 use crate::tools::{self, CARGO_DENY, CARGO_FUZZ};
 use crate::upgrade;
+use crate::write_costs;
 
 const SECONDS_DEFAULT: u32 = 600;
 /// Number of outages of each list of servers that `lists` causes.
@@ -48,6 +49,8 @@ const COMPANION_SEEDS: u64 = 5_000;
 const SPELLINGS: u32 = 100_000;
 /// Number of generated files that `access-rules` judges requests by.
 const RULE_FILES: u32 = 10_000;
+/// Number of seeds with which `compaction` fills and frees a disk.
+const SPACE_SEEDS: u32 = 200;
 /// Number of rooms that `rooms` opens.
 const ROOMS: u32 = 1_000;
 
@@ -61,6 +64,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         ["claim-burst", other] => return claim_burst::run(Some(other)),
         ["store-clients", program] => return store_clients(Some(program)),
         ["failover", other] => return failover::run(Some(other)),
+        ["write-costs", other] => return write_costs::run(Some(other)),
         ["upgrade", earlier] => return upgrade::run(Some(earlier)),
         [name] => (*name, SECONDS_DEFAULT),
         [name, "--seconds", seconds] => {
@@ -76,6 +80,8 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "scaling" => scaling(),
         "full-disk" => full_disk(),
         "failing-disk" => failing_disk(),
+        "compaction" => compaction(),
+        "write-costs" => write_costs::run(None),
         "resources" => resources(),
         "chaos" => chaos(&["chaos::", "--include-ignored", "--skip", "chaos::cuts::"]),
         "cuts" => cuts(),
@@ -180,6 +186,8 @@ fn unknown(problem: &str) -> Result<()> {
          half-broken [FAULT]  a node with one broken port, link, disk or clock, or too little time; needs root\n  \
          overload [WORKLOAD]  a storage cluster under an audit, and a limited proxy beside its peers, in overload; needs root\n  \
          failover [PROGRAM]  a crash among nodes with 0.1 to 0.5 of a core each, and what a node needs; needs root\n  \
+         compaction   fills, deletes and moves on small disks, by {SPACE_SEEDS} seeds; compacts 1 GB under load\n  \
+         write-costs [PROGRAM]  CPU time and disk bytes of a write, beside etcd\n  \
          overload-seeds  {CLUSTERS} simulated clusters in overload\n  \
          little-cpu   {CLUSTERS} simulated recoveries of clusters with many partitions and little CPU time\n  \
          mutants      removes each rule of the ownership protocol and of the Redis front in turn; a check must notice\n  \
@@ -205,6 +213,18 @@ fn unknown(problem: &str) -> Result<()> {
 
 /// The end-to-end tests.
 const ALL_PROCESSES: [&str; 3] = ["ringway", "--test", END_TO_END];
+
+/// Frees and reuses the space of simulated disks, and compacts a cluster with the default number of partitions.
+fn compaction() -> Result<()> {
+    let seeds = SPACE_SEEDS.to_string();
+    run_tests(RELEASE, &["ringway-kv", "--lib"], &["tests::space::"], &[("RINGWAY_SPACE_SEEDS", &seeds)])?;
+    run_tests(
+        RELEASE,
+        &ALL_PROCESSES,
+        &["compaction::", "--ignored", "--nocapture"],
+        &[("RINGWAY_CHAOS", "full")],
+    )
+}
 
 /// Measures every target of the placement in the build that ships, and compares the placement with its reference
 /// implementation.

@@ -12,6 +12,7 @@ mod builds;
 mod ci;
 mod claim_burst;
 mod cpu_limit;
+mod debian_unstable;
 mod dependencies;
 mod failover;
 mod half_broken;
@@ -40,6 +41,7 @@ mod test;
 mod tidy;
 mod tools;
 mod upgrade;
+mod write_costs;
 
 use std::process::ExitCode;
 

@@ -29,7 +29,7 @@ const MESSAGE: &[u8; 133] = &{
 const WINDOW_BYTES: u32 = 16 << 20;
 const WARM_UP: Duration = Duration::from_millis(100);
 
-fn block_on(future: impl Future<Output = Result<()>>) -> Result<()> {
+pub(crate) fn block_on(future: impl Future<Output = Result<()>>) -> Result<()> {
     tokio::runtime::Builder::new_current_thread().enable_io().build()?.block_on(future)
 }
 

@@ -81,15 +81,20 @@ pub(super) fn all(peers: &[Peer], rows: &[Row], before: Option<&Path>) -> Result
             Peer::Floor => {}
         }
     }
-    let build = target_dir().join("peers/build");
-    build_separately("benches/peers/Cargo.toml", &build)?;
     note("rustc", run::capture("rustc", &["--version"])?);
     Ok(Programs {
         builds,
-        bench_peer: build.join("release/bench-peer"),
+        bench_peer: bench_peer()?,
         pingora: pingora_target().join("release/bench-pingora"),
         versions,
     })
+}
+
+/// Builds the backend and the loads. Returns the path of their program.
+pub(crate) fn bench_peer() -> Result<PathBuf> {
+    let build = target_dir().join("peers/build");
+    build_separately("benches/peers/Cargo.toml", &build)?;
+    Ok(build.join("release/bench-peer"))
 }
 
 fn install(peer: Peer) -> Result<()> {

@@ -34,6 +34,7 @@ use peer::{BenchSetup, Peer};
 use process::Machine;
 use row::Row;
 
+pub(crate) use install::bench_peer;
 pub(crate) use process::usable_cores;
 pub(crate) use training::train;
 
