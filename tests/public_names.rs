@@ -6,8 +6,9 @@
 
 const _: () = {
     use ringway_kv::{
-        CHUNK_BYTES, DumpCounts, DumpError, Dumped, Durability, FATAL_EXIT_CODE, FatalHook, KvExport,
-        KvImport, KvOptions, KvStore, KvUpload, KvValue, LiveDump, OpenError, ReplicatedStore,
+        CHUNK_BYTES, DumpCounts, DumpError, DumpScope, Dumped, Durability, FATAL_EXIT_CODE, FatalHook,
+        KvExport, KvImport, KvOptions, KvStore, KvUpload, KvValue, LiveDump, NodeDump, OpenError,
+        ReplicatedStore, dump_format,
     };
 };
 const _: () = {

@@ -187,7 +187,7 @@ mod tests {
         std::fs::write(file.path(), TOKEN).unwrap();
         let tokens = TokenFile::open(file.path()).unwrap();
         let ask = |path: &str, credentials: &str| reason(&tokens, Entrance::Network, path, credentials);
-        for path in ["/v1/map", "/v1/pause", "/metrics", "/v1/dump"] {
+        for path in ["/v1/map", "/v1/pause", "/metrics", "/v1/dump", "/v1/backup"] {
             assert_eq!(ask(path, ""), Some("no_token"), "{path}");
             assert_eq!(ask(path, &format!("Bearer {TOKEN}")), None, "{path}");
             assert_eq!(ask(path, &format!("bearer  {TOKEN}")), None, "{path}");

@@ -20,7 +20,7 @@ use tokio::net::{TcpStream, UnixStream};
 
 use super::handlers::OPERATOR_HEADER;
 use super::read_tokens;
-use crate::failure::Failure;
+use crate::failure::{Failure, UnknownPage};
 
 /// Longest wait for a connection or a response.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
@@ -161,9 +161,32 @@ impl AdminClient {
     pub async fn stream(
         &mut self,
         path: &str,
+        on_chunk: impl FnMut(&[u8]) -> io::Result<()>,
+    ) -> Result<(), Failure> {
+        self.exchange_streaming(Request::get(page(path)), Bytes::new(), path, on_chunk).await
+    }
+
+    /// Posts a text body, and passes the response's body to `on_chunk` piece by piece.
+    ///
+    /// # Errors
+    /// Like [`AdminClient::stream`].
+    pub async fn post_streaming(
+        &mut self,
+        path: &str,
+        body: String,
+        on_chunk: impl FnMut(&[u8]) -> io::Result<()>,
+    ) -> Result<(), Failure> {
+        self.exchange_streaming(Request::post(page(path)), Bytes::from(body), path, on_chunk).await
+    }
+
+    async fn exchange_streaming(
+        &mut self,
+        request: Builder,
+        body: Bytes,
+        path: &str,
         mut on_chunk: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> Result<(), Failure> {
-        let request = self.with_credentials(Request::get(page(path))).body(Full::default())?;
+        let request = self.with_credentials(request).body(Full::new(body))?;
         let stopped = |error| stopped_responding(&self.url, path, error);
         let response = within(TIMEOUT, self.connection.send(request)).await.map_err(stopped)?;
         let status = response.status();
@@ -248,9 +271,7 @@ struct Problem {
 /// The failure for an unsuccessful response, with the listener's reason and next step.
 fn response_failure(url: &str, status: StatusCode, body: &[u8]) -> Failure {
     match serde_json::from_slice(body) {
-        Ok(Problem { reason, detail, .. }) if reason == "not_found" => Failure::from(anyhow::anyhow!(
-            "{detail} ({reason}); the process may be of an earlier version than this command: `ringway members` shows it"
-        )),
+        Ok(Problem { reason, detail, .. }) if reason == "not_found" => Failure::from(UnknownPage(detail)),
         // Commands that wait must go on, as they do before the listener is open.
         Ok(Problem { reason, detail, next }) if reason == "starting" => {
             Failure::unreachable(anyhow::anyhow!("{detail} ({reason})\n  next: {next}"))
@@ -338,6 +359,16 @@ mod tests {
             response_failure("http://a:1", StatusCode::SERVICE_UNAVAILABLE, body.as_bytes()).is_unreachable()
         };
         assert!(is_unreachable("starting") && !is_unreachable("too_few_nodes"));
+    }
+
+    #[test]
+    fn missing_page_is_told_from_other_refusals() {
+        let failure = |reason: &str| {
+            let body = format!(r#"{{ "reason": "{reason}", "detail": "no such page: /v1/backup" }}"#);
+            response_failure("http://a:1", StatusCode::NOT_FOUND, body.as_bytes())
+        };
+        assert!(failure("not_found").is_unknown_page() && !failure("stores_nothing").is_unknown_page());
+        assert!(failure("not_found").message().contains("earlier version"));
     }
 
     #[test]

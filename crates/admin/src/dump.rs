@@ -1,23 +1,101 @@
 //! `/v1/dump`: streams a node's data as JSON lines. Each partition is a consistent snapshot.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use hyper::StatusCode;
 use hyper::body::{Body, Frame};
-use ringway_kv::LiveDump;
+use ringway_kv::dump_format::DumpCluster;
+use ringway_kv::{DumpScope, LiveDump, NodeDump};
+use ringway_topology::{Map, NodeEntry, Partition};
 use tokio::sync::{mpsc, oneshot};
+
+use super::answer::{AdminRefusal, AdminResponse, stream};
+use super::{AdminSources, NodeSources};
 
 /// Largest number of pieces in memory. If the client is slow, the dump waits.
 const CHUNKS_MAX: usize = 4;
 /// Time after which a client that reads nothing is disconnected. A dump occupies disk space.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// What a dump in derived ownership does with the values of partitions that another node owns now.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Leftovers {
+    Included,
+    LeftOut,
+}
+
+/// This node's data. The node keeps serving.
+pub(super) async fn respond(sources: &AdminSources, map: &Map, leftovers: Leftovers) -> AdminResponse {
+    let node = match node_sources(sources) {
+        Ok(node) => node,
+        Err(refusal) => return refusal.into_response(),
+    };
+    let is_foreign =
+        |partition: &Partition| primary(map, *partition).is_some_and(|it| it.id.as_str() != sources.id);
+    let left_out = match leftovers {
+        Leftovers::Included => BTreeSet::new(),
+        Leftovers::LeftOut => map.partitions().filter(is_foreign).collect(),
+    };
+    let owned = derived_partitions(sources, node, map);
+    let dump = NodeDump { cluster: cluster(sources, map), store: node.id, owned, left_out };
+    stream_of(node, DumpScope::Node(dump)).await.unwrap_or_else(AdminRefusal::into_response)
+}
+
+pub(super) fn node_sources(sources: &AdminSources) -> Result<&NodeSources, AdminRefusal> {
+    sources.store.as_ref().ok_or_else(|| {
+        AdminRefusal::not_found(
+            "stores_nothing",
+            "this process stores nothing",
+            "ask the admin listener of a storage node; `ringway members` names them",
+        )
+    })
+}
+
+pub(super) fn cluster(sources: &AdminSources, map: &Map) -> DumpCluster {
+    let settings = map.settings();
+    let id = sources.view().ownership.formed.map(|uuid| uuid.to_string());
+    DumpCluster { name: settings.name.to_string(), id, partitions: settings.partitions.get() }
+}
+
+/// The partitions that this node owns in derived ownership. Empty in claimed ownership, and while the node is not
+/// ready: a node that knows only some members would take their partitions for its own.
+pub(super) fn derived_partitions(
+    sources: &AdminSources,
+    node: &NodeSources,
+    map: &Map,
+) -> BTreeSet<Partition> {
+    if node.owner.is_some() || !sources.view().readiness.is_ready() {
+        return BTreeSet::new();
+    }
+    map.partitions()
+        .filter(|partition| primary(map, *partition).is_some_and(|it| it.store == node.id))
+        .collect()
+}
+
+fn primary(map: &Map, partition: Partition) -> Option<&NodeEntry> {
+    map.node(map.owners(partition).primary()?)
+}
+
+pub(super) async fn stream_of(node: &NodeSources, scope: DumpScope) -> Result<AdminResponse, AdminRefusal> {
+    match node.store.dump_scope(scope).await {
+        Ok(dump) => Ok(stream("application/jsonl", body(dump))),
+        Err(error) => Err(AdminRefusal {
+            status: StatusCode::SERVICE_UNAVAILABLE,
+            reason: "store",
+            detail: error.to_string(),
+            next: String::new(),
+        }),
+    }
+}
+
 /// A body that is read from the store while the client reads it. If the dump fails half-way, the response is aborted,
 /// so that the client does not mistake the incomplete dump for a complete one.
-pub(super) fn body(dump: LiveDump) -> DumpBody {
+fn body(dump: LiveDump) -> DumpBody {
     DumpBody::of(|chunks| async move {
         send(dump, &chunks).await.inspect_err(|error| tracing::warn!(%error, "a dump ended early"))
     })
@@ -37,7 +115,7 @@ async fn send(mut dump: LiveDump, chunks: &mpsc::Sender<Bytes>) -> io::Result<()
 }
 
 /// See [`body`].
-pub(super) struct DumpBody {
+struct DumpBody {
     chunks: mpsc::Receiver<Bytes>,
     /// The result of the whole dump. It has a channel of its own, because a client that stalls fills the other one.
     result: oneshot::Receiver<io::Result<()>>,

@@ -25,6 +25,19 @@ pub struct Failure {
     error: anyhow::Error,
 }
 
+/// The admin listener does not have a path. The text is the listener's.
+#[derive(Debug)]
+pub(crate) struct UnknownPage(pub(crate) String);
+
+impl fmt::Display for UnknownPage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let hint = "the process may be of an earlier version than this command: `ringway members` shows it";
+        write!(f, "{} (not_found); {hint}", self.0)
+    }
+}
+
+impl std::error::Error for UnknownPage {}
+
 impl Failure {
     /// The command line or the configuration is invalid.
     pub fn bad_input(error: impl fmt::Display) -> Self {
@@ -52,6 +65,11 @@ impl Failure {
         self.code == UNREACHABLE
     }
 
+    /// Whether the admin listener does not have the path, as in a process of an earlier version.
+    pub fn is_unknown_page(&self) -> bool {
+        self.error.is::<UnknownPage>()
+    }
+
     /// Whether the write failed because the reader of the output has closed the pipe (`| head`).
     pub fn is_broken_pipe(&self) -> bool {
         let cause = self.error.downcast_ref::<std::io::Error>();
@@ -62,6 +80,11 @@ impl Failure {
     pub fn message(&self) -> String {
         let step = next_step(&self.error).filter(|_| matches!(self.code, FAILED | BAD_INPUT));
         format!("{self}{}", step.map_or_else(String::new, |step| format!("\n  next: {step}")))
+    }
+
+    /// The innermost cause, without the advice that the outer ones add.
+    pub fn root_cause(&self) -> String {
+        self.error.root_cause().to_string()
     }
 
     /// The exit code.

@@ -16,16 +16,17 @@ use serde::Serialize;
 
 use super::access::{self, AdminPeer};
 use super::answer::{
-    AdminRefusal, AdminResponse, html_page, json, json_or_refusal, json_with_etag, problem, stream, text,
+    AdminRefusal, AdminResponse, html_page, json, json_or_refusal, json_with_etag, problem, text,
 };
 use super::api::{HereView, ReloadView};
+use super::dump::Leftovers;
 use super::routes::AdminPage;
 use super::views::PartitionContext;
 use super::{
-    AdminSources, AdminState, BODY_BYTES_MAX, announced, browser, compaction, desired, explain, explain_keys,
-    force, hot, keys, moves, orders, overview, plans, pools, protocols, ready, restart, tables, views,
+    AdminSources, AdminState, BODY_BYTES_MAX, announced, backup, browser, compaction, desired, dump, explain,
+    explain_keys, force, hot, keys, moves, orders, overview, plans, pools, protocols, ready, restart, tables,
+    views,
 };
-use crate::NodeSources;
 use crate::ui;
 
 /// The header that a request for a change must have, unless its body is JSON. Another site's web page cannot make a
@@ -122,8 +123,11 @@ async fn show(state: &Arc<AdminState>, page: &AdminPage<'_>, request: Request<In
         AdminPage::Partition(number) => json_or_refusal(partition(sources, &map, number).await),
         AdminPage::Events => events(sources, request.uri().query()),
         AdminPage::Hot => json(&hot::view(&(sources.key_rates)(), &map)),
-        AdminPage::Dump => dump(sources, &[]).await,
-        AdminPage::OwnedDump => dump(sources, &foreign_partitions(&sources.id, &map)).await,
+        AdminPage::Dump => dump::respond(sources, &map, Leftovers::Included).await,
+        AdminPage::OwnedDump => dump::respond(sources, &map, Leftovers::LeftOut).await,
+        AdminPage::Backup => {
+            backup::respond(sources, request).await.unwrap_or_else(AdminRefusal::into_response)
+        }
         AdminPage::Keys => json_or_refusal(keys::show(sources)),
         AdminPage::Pools => blocking(state, overview::pools).await,
         AdminPage::TableRows(name) => match after(request.uri().query()) {
@@ -233,6 +237,7 @@ async fn change(
         | AdminPage::Hot
         | AdminPage::Dump
         | AdminPage::OwnedDump
+        | AdminPage::Backup
         | AdminPage::Plans
         | AdminPage::Pools
         | AdminPage::TableRows(_)
@@ -447,33 +452,6 @@ fn after(query: Option<&str>) -> Result<u64, String> {
             .and_then(|number| number.parse::<u64>().ok())
             .ok_or_else(|| format!("{pair}: this path takes after=NUMBER, and nothing else"))
     })
-}
-
-/// The partitions whose primary is another node.
-fn foreign_partitions(own_id: &str, map: &Map) -> Vec<Partition> {
-    let is_foreign = |partition: &Partition| {
-        map.owners(*partition)
-            .primary()
-            .and_then(|index| map.node(index))
-            .is_some_and(|it| it.id.as_str() != own_id)
-    };
-    (0..map.settings().partitions.get()).map(Partition).filter(is_foreign).collect()
-}
-
-/// This node's data as JSON lines, each partition as one consistent snapshot. The node keeps serving.
-async fn dump(sources: &AdminSources, foreign: &[Partition]) -> AdminResponse {
-    let Some(NodeSources { store, .. }) = &sources.store else {
-        let refusal = AdminRefusal::not_found(
-            "stores_nothing",
-            "this process stores nothing",
-            "ask the admin listener of a storage node; `ringway members` names them",
-        );
-        return refusal.into_response();
-    };
-    match store.dump_live(foreign).await {
-        Ok(dump) => stream("application/jsonl", super::dump::body(dump)),
-        Err(error) => problem(StatusCode::SERVICE_UNAVAILABLE, "store", error.to_string()),
-    }
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ mod access;
 mod announced;
 mod answer;
 pub mod api;
+mod backup;
 mod browser;
 pub mod client;
 mod compaction;
@@ -55,6 +56,7 @@ mod views;
 
 pub use access::{TokenFile, read_tokens};
 pub use announced::EvictedView;
+pub use backup::{BACKUP_PARTITIONS_MAX, BackupRequest};
 pub use explain::percent_encode;
 pub use force::{ForceRequest, ForceView, ForcedRow, RefusedRow};
 pub use keys::{InstallRequest, KeyMemberView, KeyRequest, KeyVerb, KeyView, KeysOrderView, KeysView};

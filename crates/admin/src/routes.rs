@@ -45,6 +45,8 @@ pub(super) enum AdminPage<'p> {
     Dump,
     /// `/v1/dump/owned`
     OwnedDump,
+    /// `/v1/backup`
+    Backup,
     /// `/v1/plans`
     Plans,
     /// `/v1/plans/{digest}/commit`
@@ -190,6 +192,7 @@ impl<'p> AdminPage<'p> {
             ["v1", "hot"] => Self::Hot,
             ["v1", "dump"] => Self::Dump,
             ["v1", "dump", "owned"] => Self::OwnedDump,
+            ["v1", "backup"] => Self::Backup,
             ["v1", "plans"] => Self::Plans,
             ["v1", "plans", digest, "commit"] => Self::Commit(digest),
             ["v1", "plans", digest, "move"] => Self::CommitAndMove(digest),
@@ -218,7 +221,7 @@ impl<'p> AdminPage<'p> {
     pub(super) fn methods(&self) -> &'static [Method] {
         match self {
             Self::Explain | Self::ExplainAll => &[Method::GET, Method::HEAD, Method::POST],
-            Self::Plans | Self::ExplainRequest => &[Method::POST],
+            Self::Plans | Self::ExplainRequest | Self::Backup => &[Method::POST],
             page if page.changes() => &[Method::POST],
             _ => &[Method::GET, Method::HEAD],
         }

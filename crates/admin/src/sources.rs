@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use ringway_backends::Backends;
 use ringway_control::ClusterView;
 use ringway_dispatch::{PoolProtocol, SharedRamp};
-use ringway_kv::{Compacted, DiskSpace, LiveDump};
+use ringway_kv::{Compacted, DiskSpace, DumpScope, LiveDump};
 use ringway_member::{Member, MemberHandle};
 use ringway_node::{OwnerHandle, StoreError};
 use ringway_proxy::{HostPattern, HttpPool, RoutingOptions};
@@ -219,6 +219,19 @@ pub trait NodeStore: Send + Sync {
     /// Starts a dump of a consistent snapshot, as JSON lines. Fails if the store is closed or has failed.
     /// A store of derived ownership leaves the `foreign` partitions out.
     fn dump_live<'s>(&'s self, foreign: &'s [Partition]) -> BoxFuture<'s, Result<LiveDump, StoreError>>;
+
+    /// Starts a dump that says what it covers, or a dump for a backup. By default, a dump does not say what it covers,
+    /// and a backup fails.
+    fn dump_scope(&self, scope: DumpScope) -> BoxFuture<'_, Result<LiveDump, StoreError>> {
+        Box::pin(async move {
+            match scope {
+                DumpScope::Node(node) => self.dump_live(&Vec::from_iter(node.left_out)).await,
+                DumpScope::Backup(_) => {
+                    Err(StoreError::Failed("it cannot read single partitions".to_owned()))
+                }
+            }
+        })
+    }
 }
 
 /// Returns the certificates that the data listener shows to clients.

@@ -159,6 +159,16 @@ pub fn ranges(numbers: impl IntoIterator<Item = u32>) -> String {
     words.collect::<Vec<_>>().join(",")
 }
 
+/// Like [`ranges()`], for messages: after eight ranges, an ellipsis stands for the rest.
+pub fn first_ranges(numbers: impl IntoIterator<Item = u32>) -> String {
+    const RANGES_MAX: usize = 8;
+    let all = ranges(numbers);
+    match all.match_indices(',').nth(RANGES_MAX - 1) {
+        Some((end, _)) => format!("{},…", &all[..end]),
+        None => all,
+    }
+}
+
 /// Parses the output of [`ranges()`]. Parts that are not a valid range are skipped.
 pub fn parse_ranges(ranges: &str) -> impl Iterator<Item = u32> {
     let range = |text: &str| {
@@ -190,6 +200,13 @@ pub fn table_of(header: &[String], rows: &[impl AsRef<[String]>]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn message_names_at_most_eight_ranges() {
+        assert_eq!(first_ranges([0, 1, 2, 5]), "0-2,5");
+        assert_eq!(first_ranges((0..16).step_by(2)), "0,2,4,6,8,10,12,14");
+        assert_eq!(first_ranges((0..1_000).step_by(2)), "0,2,4,6,8,10,12,14,…");
+    }
 
     #[test]
     fn byte_counts_are_shown_in_units_from_bytes_to_pebibytes() {

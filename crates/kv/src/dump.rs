@@ -1,4 +1,9 @@
 //! Lists the values of a store as JSON lines: for backups, and to check which node has which data.
+//!
+//! `DumpCursor` reads a whole store. `backup` reads chosen partitions, and [`mod@format`] has the first and last lines.
+
+mod backup;
+pub mod format;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
@@ -11,11 +16,14 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use redb::{Database, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition, TableHandle};
 use ringway_node::identity::{DirectoryLock, read_owner};
+use ringway_node::ownership::Position;
 use ringway_node::{IdentityError, StoreError};
-use ringway_topology::Partition;
+use ringway_topology::{Partition, StoreId};
 use serde_json::{Map, Value, json};
 use thiserror::Error;
 
+pub(crate) use self::backup::BackupCursor;
+use self::format::{DumpCluster, end_line, mark_first_line};
 use crate::disk::Disk;
 use crate::engine::{
     DATABASE_FILE, Engine, EngineError, EnginePanicked, HEADS, OpenError, OpenReason, catch_engine_panic,
@@ -24,7 +32,7 @@ use crate::engine::{
 use crate::read_ahead::{Block, ReadAhead, ReadBlock, SnapshotReader};
 use crate::record::{ValueHead, split_head_key};
 use crate::replica::{
-    DataGeneration, PartitionState, REPLICA_HEADS, STATES, has_log, open_if_exists, read_value,
+    DataGeneration, PartitionState, REPLICA_HEADS, STATES, has_log, is_owner, open_if_exists, read_value,
     replay_stopped,
 };
 
@@ -32,6 +40,31 @@ use crate::replica::{
 const CACHE_BYTES: usize = 16 << 20;
 /// Least size of a batch of lines, in bytes, except for the last batch.
 const READ_BYTES: usize = 256 << 10;
+/// Largest number of damaged keys that a reader remembers.
+const DAMAGED_KEYS_MAX: usize = 1_024;
+
+/// What a dump of a running store contains.
+#[derive(Debug, Clone)]
+pub enum DumpScope {
+    /// All data of a node, and a line that says which partitions the dump covers.
+    Node(NodeDump),
+    /// These partitions, each followed by a line that ends it. In claimed ownership, a partition is left out unless its
+    /// data has reached the log position.
+    Backup(BTreeMap<Partition, Position>),
+}
+
+/// What a store must know about its node to say which partitions its dump covers.
+#[derive(Debug, Clone)]
+pub struct NodeDump {
+    /// The node's cluster.
+    pub cluster: DumpCluster,
+    /// The node's store. In claimed ownership, the dump covers the partitions whose stored claims name this store.
+    pub store: StoreId,
+    /// In derived ownership, the partitions that the node owns.
+    pub owned: BTreeSet<Partition>,
+    /// In derived ownership, the partitions whose values the dump leaves out.
+    pub left_out: BTreeSet<Partition>,
+}
 
 /// Counts of a dump.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -70,10 +103,16 @@ pub(crate) fn dump(dir: &Path, out: &mut impl Write) -> Result<DumpCounts, DumpE
     // A directory that does not belong to a node must stay as it is.
     let (_, store) = read_owner(dir)?;
     let _lock = DirectoryLock::take(dir)?;
+    let node = DumpCluster::of_directory(dir)?.map(|cluster| NodeDump {
+        cluster,
+        store,
+        owned: BTreeSet::new(),
+        left_out: BTreeSet::new(),
+    });
     let path = dir.join(DATABASE_FILE);
     check_marker(dir, &path)?;
     if !path.exists() {
-        return write_empty(out);
+        return write_empty(node, out);
     }
     let on_fatal = Arc::new(|reason: &str| tracing::error!(reason, "the dump cannot continue"));
     let disk = Arc::new(Disk::new(dir, 0, 0, on_fatal));
@@ -99,8 +138,10 @@ pub(crate) fn dump(dir: &Path, out: &mut impl Write) -> Result<DumpCounts, DumpE
         database = open_database(&path, CACHE_BYTES, &disk, OpenReason::Again)?;
     }
     let counts = kind.and_then(|kind| match kind {
-        None => write_empty(out),
-        Some(_) => catch_engine_panic(|| write_all(&database, out)).map_err(panic_error)?.map_err(dump_error),
+        None => write_empty(node, out),
+        Some(_) => {
+            catch_engine_panic(|| write_all(&database, node, out)).map_err(panic_error)?.map_err(dump_error)
+        }
     });
     // The dump has read everything that it needs, so a failure does not matter.
     let _ = close_database(database);
@@ -122,13 +163,17 @@ impl From<EngineError> for Failure {
     }
 }
 
-fn write_all(database: &Database, out: &mut impl Write) -> Result<DumpCounts, Failure> {
+fn write_all(
+    database: &Database,
+    node: Option<NodeDump>,
+    out: &mut impl Write,
+) -> Result<DumpCounts, Failure> {
     let txn = database.begin_read().map_err(EngineError::from)?;
-    let mut cursor = DumpCursor::default();
+    let mut cursor = node.map(DumpCursor::of_node).unwrap_or_default();
     while let Some(lines) = cursor.read(&txn, false)? {
         out.write_all(&lines).map_err(Failure::Write)?;
     }
-    Ok(cursor.counts)
+    Ok(cursor.values.counts)
 }
 
 /// A dump of a running store, read in batches of lines. Each partition is one snapshot. A snapshot lasts for a bounded
@@ -136,18 +181,13 @@ fn write_all(database: &Database, out: &mut impl Write) -> Result<DumpCounts, Fa
 #[derive(Debug)]
 pub struct LiveDump {
     engine: Arc<Engine>,
-    lines: ReadAhead<DumpCursor>,
+    lines: ReadAhead<LiveCursor>,
     counts: DumpCounts,
 }
 
 impl LiveDump {
-    pub(crate) async fn start(
-        engine: Arc<Engine>,
-        left_out: BTreeSet<Partition>,
-    ) -> Result<Self, StoreError> {
-        let lines =
-            ReadAhead::start(Arc::clone(&engine), DumpCursor { left_out, ..DumpCursor::default() }, ())
-                .await?;
+    pub(crate) async fn start(engine: Arc<Engine>, cursor: LiveCursor) -> Result<Self, StoreError> {
+        let lines = ReadAhead::start(Arc::clone(&engine), cursor, ()).await?;
         Ok(Self { engine, lines, counts: DumpCounts::default() })
     }
 
@@ -161,7 +201,7 @@ impl LiveDump {
                 return Ok(Some(Bytes::from(lines)));
             }
             let Some(cursor) = self.lines.finished() else { return Ok(None) };
-            self.counts = cursor.counts;
+            self.counts = cursor.counts();
             if cursor.is_finished() {
                 return Ok(None);
             }
@@ -176,43 +216,67 @@ impl LiveDump {
     }
 }
 
-/// Begins the first line of a dump. It says that the dump has an end line, which dumps of earlier versions lack.
-const FIRST_LINE_BEGIN: &[u8] = br#"{"has_end":true,"#;
-
-/// The number of the partition in the end line. No partition has this number, so programs of earlier versions take the
-/// line for one about an empty partition.
-const END_PARTITION: u32 = u32::MAX;
-
-fn mark_first_line(lines: &mut Vec<u8>) {
-    lines.splice(..1, FIRST_LINE_BEGIN.iter().copied());
+/// Position of a [`LiveDump`].
+#[derive(Debug)]
+pub(crate) enum LiveCursor {
+    Store(DumpCursor),
+    Backup(BackupCursor),
 }
 
-/// The last line of a dump. Without it, the dump was cut short.
-fn end_line(DumpCounts { values, corrupt }: DumpCounts) -> Vec<u8> {
-    let lines = values + corrupt;
-    let line = json!({ "end": true, "partition": END_PARTITION, "keys": 0, "values": lines });
-    format!("{line}\n").into_bytes()
+impl LiveCursor {
+    fn counts(&self) -> DumpCounts {
+        match self {
+            Self::Store(cursor) => cursor.values.counts,
+            Self::Backup(cursor) => cursor.counts,
+        }
+    }
+}
+
+impl SnapshotReader for LiveCursor {
+    type Block = Vec<u8>;
+
+    fn read(&mut self, txn: &ReadTransaction, is_old: bool) -> ReadBlock<Self::Block> {
+        match self {
+            Self::Store(cursor) => cursor.read(txn, is_old).map(Ok),
+            Self::Backup(cursor) => cursor.read(txn, is_old).map(Ok),
+        }
+    }
+
+    fn is_finished(&self) -> bool {
+        match self {
+            Self::Store(cursor) => matches!(cursor.stage, DumpStage::Done),
+            Self::Backup(cursor) => cursor.is_finished(),
+        }
+    }
 }
 
 /// Writes the dump of a store without data.
-fn write_empty(out: &mut impl Write) -> Result<DumpCounts, DumpError> {
-    let mut line = end_line(DumpCounts::default());
-    mark_first_line(&mut line);
-    out.write_all(&line)?;
+fn write_empty(node: Option<NodeDump>, out: &mut impl Write) -> Result<DumpCounts, DumpError> {
+    let mut lines = node.map(DumpCursor::of_node).unwrap_or_default().last_lines();
+    mark_first_line(&mut lines);
+    out.write_all(&lines)?;
     Ok(DumpCounts::default())
 }
 
 /// Position of a dump in the tables.
 #[derive(Debug, Default)]
-struct DumpCursor {
+pub(crate) struct DumpCursor {
     stage: DumpStage,
     has_first_line: bool,
-    /// The partitions of derived ownership that the dump skips.
-    left_out: BTreeSet<Partition>,
-    counts: DumpCounts,
+    values: ValueLines,
+    /// `None` if the dump cannot say what it covers.
+    coverage: Option<Coverage>,
     /// The partitions of claimed ownership that the store had when the dump began, with their numbers of keys. Those
     /// that the dump has passed are removed.
     expected: Option<BTreeMap<u32, u64>>,
+}
+
+/// The partitions that a dump covers so far.
+#[derive(Debug)]
+struct Coverage {
+    cluster: DumpCluster,
+    store: StoreId,
+    partitions: BTreeSet<Partition>,
 }
 
 /// What the dump reads next.
@@ -266,18 +330,6 @@ fn read_partitions(txn: &ReadTransaction) -> Result<BTreeMap<u32, u64>, EngineEr
     Ok(found)
 }
 
-impl SnapshotReader for DumpCursor {
-    type Block = Vec<u8>;
-
-    fn read(&mut self, txn: &ReadTransaction, is_old: bool) -> ReadBlock<Self::Block> {
-        Self::read(self, txn, is_old).map(Ok)
-    }
-
-    fn is_finished(&self) -> bool {
-        matches!(self.stage, DumpStage::Done)
-    }
-}
-
 impl Block for Vec<u8> {
     fn encode(&self) -> Vec<u8> {
         self.clone()
@@ -295,6 +347,15 @@ impl Default for DumpStage {
 }
 
 impl DumpCursor {
+    /// A dump that does not say what it covers, without some partitions of derived ownership.
+    pub(crate) fn without(left_out: BTreeSet<Partition>) -> Self {
+        Self { values: ValueLines { left_out, ..ValueLines::default() }, ..Self::default() }
+    }
+
+    pub(crate) fn of_node(NodeDump { cluster, store, owned, left_out }: NodeDump) -> Self {
+        Self { coverage: Some(Coverage { cluster, store, partitions: owned }), ..Self::without(left_out) }
+    }
+
     /// Reads the next lines: at least [`READ_BYTES`] bytes, or all that remain. `None` after the last line. From an old
     /// snapshot, reads no further than to the end of the partition.
     fn read(&mut self, txn: &ReadTransaction, is_old: bool) -> Result<Option<Vec<u8>>, EngineError> {
@@ -306,7 +367,7 @@ impl DumpCursor {
             self.stage = match std::mem::replace(&mut self.stage, DumpStage::Done) {
                 DumpStage::Derived(after) => {
                     let end = if is_old { next_partition(&after) } else { None };
-                    match (self.values(txn, HEADS, &after, end.as_deref(), &mut lines)?, end) {
+                    match (self.values.read(txn, HEADS, &after, end.as_deref(), &mut lines)?, end) {
                         (Some(after), _) => DumpStage::Derived(after),
                         (None, Some(end)) => DumpStage::Derived(end),
                         (None, None) => DumpStage::Partition(0),
@@ -315,13 +376,13 @@ impl DumpCursor {
                 DumpStage::Partition(from) => self.partition(txn, from, &mut lines)?,
                 DumpStage::Values(generation, after) => {
                     let end = generation.head_end();
-                    match self.values(txn, REPLICA_HEADS, &after, Some(&end), &mut lines)? {
+                    match self.values.read(txn, REPLICA_HEADS, &after, Some(&end), &mut lines)? {
                         Some(after) => DumpStage::Values(generation, after),
                         None => next_stage(generation.partition),
                     }
                 }
                 DumpStage::End => {
-                    lines.extend(end_line(self.counts));
+                    lines.extend(self.last_lines());
                     DumpStage::Done
                 }
                 DumpStage::Done => break,
@@ -336,6 +397,16 @@ impl DumpCursor {
         Ok(Some(lines))
     }
 
+    fn last_lines(&self) -> Vec<u8> {
+        let mut lines = Vec::new();
+        if let Some(Coverage { cluster, partitions, .. }) = &self.coverage {
+            lines = cluster.coverage_line(partitions.iter().map(|partition| partition.0));
+        }
+        let DumpCounts { values, corrupt } = self.values.counts;
+        lines.extend(end_line(values + corrupt));
+        lines
+    }
+
     /// Adds the line about a partition, with the position of its last applied entry.
     fn partition(
         &mut self,
@@ -348,21 +419,24 @@ impl DumpCursor {
         self.missing(next.as_ref().map(|(number, _)| number.value()), lines);
         let Some((number, record)) = next else { return Ok(DumpStage::End) };
         let partition = Partition(number.value());
-        let mut line = Map::new();
-        line.insert("partition".to_owned(), json!(partition.0));
         match PartitionState::decode(partition, record.value()) {
-            Ok(PartitionState { applied, stats, generation, .. }) => {
-                line.insert("epoch".to_owned(), json!(applied.epoch.0));
-                line.insert("seq".to_owned(), json!(applied.seq));
-                line.insert("keys".to_owned(), json!(stats.keys));
-                line.insert("value_bytes".to_owned(), json!(stats.value_bytes));
-                put_line(lines, line);
-                let generation = DataGeneration { partition, number: generation };
+            Ok(state) => {
+                // An owner whose log is empty has never heard from a primary, and may lack any number of values.
+                if let Some(coverage) = &mut self.coverage
+                    && state.last > 0
+                    && is_owner(txn, partition, coverage.store)?
+                {
+                    coverage.partitions.insert(partition);
+                }
+                put_line(lines, partition_line(partition, &state));
+                let generation = DataGeneration { partition, number: state.generation };
                 Ok(DumpStage::Values(generation, generation.head_key(&[])))
             }
             Err(why) => {
+                let mut line = Map::new();
+                line.insert("partition".to_owned(), json!(partition.0));
                 line.insert("corrupt".to_owned(), json!(format!("its state: {why}")));
-                self.counts.corrupt += 1;
+                self.values.counts.corrupt += 1;
                 put_line(lines, line);
                 Ok(next_stage(partition))
             }
@@ -383,9 +457,31 @@ impl DumpCursor {
         }
         self.expected = Some(later.into_iter().filter(|(partition, _)| Some(*partition) != next).collect());
     }
+}
 
+fn partition_line(partition: Partition, state: &PartitionState) -> Map<String, Value> {
+    let mut line = Map::new();
+    line.insert("partition".to_owned(), json!(partition.0));
+    line.insert("epoch".to_owned(), json!(state.applied.epoch.0));
+    line.insert("seq".to_owned(), json!(state.applied.seq));
+    line.insert("keys".to_owned(), json!(state.stats.keys));
+    line.insert("value_bytes".to_owned(), json!(state.stats.value_bytes));
+    line
+}
+
+/// Turns stored values into lines, and counts them.
+#[derive(Debug, Default)]
+struct ValueLines {
+    /// The partitions of derived ownership that are skipped.
+    left_out: BTreeSet<Partition>,
+    counts: DumpCounts,
+    /// The keys of the first damaged values.
+    damaged_keys: Vec<Vec<u8>>,
+}
+
+impl ValueLines {
     /// Adds the lines of the values after `after` and before `end`. Returns the last key if there may be more.
-    fn values(
+    fn read(
         &mut self,
         txn: &ReadTransaction,
         heads: TableDefinition<'_, &'static [u8], &'static [u8]>,
@@ -422,12 +518,11 @@ impl DumpCursor {
             true => crate::replica::split_head_key(head_key).map(|(of, key)| (of.partition, key)),
             false => split_head_key(head_key),
         };
-        if let Some((partition, key)) = location {
+        if let Some((partition, _)) = location {
             line.insert("partition".to_owned(), json!(partition.0));
-            text_or_base64(&mut line, "key", key);
-        } else {
-            text_or_base64(&mut line, "key", head_key);
         }
+        let key = location.map_or(head_key, |(_, key)| key);
+        text_or_base64(&mut line, "key", key);
         let value = match ValueHead::decode(head_key, record) {
             Ok(head) => read_value(txn, &head)?.map(|value| (head, value)),
             Err(why) => Err(why.to_owned()),
@@ -444,6 +539,9 @@ impl DumpCursor {
             Err(why) => {
                 line.insert("corrupt".to_owned(), json!(why));
                 self.counts.corrupt += 1;
+                if self.damaged_keys.len() < DAMAGED_KEYS_MAX {
+                    self.damaged_keys.push(key.to_vec());
+                }
             }
         }
         Ok(line)

@@ -77,7 +77,7 @@ mod writer;
 
 pub use compaction::Compacted;
 pub use disk::FatalHook;
-pub use dump::{DumpCounts, DumpError, LiveDump};
+pub use dump::{DumpCounts, DumpError, DumpScope, LiveDump, NodeDump, format as dump_format};
 pub use engine::OpenError;
 #[expect(deprecated, reason = "programs written for 0.1.0 use these names")]
 pub use former_names::dump::Dumped;

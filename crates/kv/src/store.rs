@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::compaction::Compacted;
 use crate::disk::{Disk, DiskCapacity, FatalHook};
-use crate::dump::{self, DumpCounts, DumpError, LiveDump};
+use crate::dump::{self, BackupCursor, DumpCounts, DumpCursor, DumpError, DumpScope, LiveCursor, LiveDump};
 use crate::engine::{DATABASE_FILE, DatabaseOwnership, Engine, EngineError, HEADS, OpenError};
 use crate::metrics::StoreMetrics;
 use crate::options::{CHUNK_BYTES, KvOptions};
@@ -163,7 +163,20 @@ impl KvStore {
     /// # Errors
     /// The store is closed or failed.
     pub async fn dump_live_without(&self, partitions: &[Partition]) -> Result<LiveDump, StoreError> {
-        LiveDump::start(Arc::clone(&self.shared.engine), partitions.iter().copied().collect()).await
+        let cursor = DumpCursor::without(partitions.iter().copied().collect());
+        LiveDump::start(Arc::clone(&self.shared.engine), LiveCursor::Store(cursor)).await
+    }
+
+    /// Starts a dump of a node, or of some partitions for a backup.
+    ///
+    /// # Errors
+    /// The store is closed or failed.
+    pub async fn dump_scope(&self, scope: DumpScope) -> Result<LiveDump, StoreError> {
+        let cursor = match scope {
+            DumpScope::Node(node) => LiveCursor::Store(DumpCursor::of_node(node)),
+            DumpScope::Backup(partitions) => LiveCursor::Backup(BackupCursor::new(partitions, None)),
+        };
+        LiveDump::start(Arc::clone(&self.shared.engine), cursor).await
     }
 
     /// Commits all queued writes and closes the engine. Returns when both are done.

@@ -340,6 +340,17 @@ pub fn read_owner(dir: &Path) -> Result<(NodeId, StoreId), IdentityError> {
     }
 }
 
+/// The name of a data directory's cluster, and its uuid if the directory is bound to one.
+///
+/// # Errors
+/// Like [`read_owner`].
+pub fn read_cluster(dir: &Path) -> Result<(String, Option<ClusterUuid>), IdentityError> {
+    let Some(record) = read(&dir.join(IDENTITY_FILE))? else {
+        return Err(IdentityError::Absent { path: dir.to_owned() });
+    };
+    Ok((record.cluster, record.cluster_uuid.and_then(|uuid| uuid.parse().ok())))
+}
+
 /// The nonces of the announced starts of a data directory, newest last.
 pub(crate) fn read_starts(dir: &Path) -> Result<Vec<Nonce>, IdentityError> {
     Ok(read(&dir.join(IDENTITY_FILE))?.map_or_else(Vec::new, |record| record.nonces()))

@@ -39,6 +39,7 @@ pub mod identity;
 mod log_window;
 pub mod node;
 pub mod owner;
+pub mod partition_count;
 mod peer;
 pub mod precondition;
 pub mod priority;

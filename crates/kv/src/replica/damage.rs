@@ -11,10 +11,10 @@ const VALUES_MAX: usize = 1_024;
 
 /// The damaged values that the node does not know yet.
 #[derive(Debug, Default)]
-pub(super) struct DamagedValues(Mutex<BTreeSet<(Partition, Bytes)>>);
+pub(crate) struct DamagedValues(Mutex<BTreeSet<(Partition, Bytes)>>);
 
 impl DamagedValues {
-    pub(super) fn add(&self, partition: Partition, key: &[u8]) {
+    pub(crate) fn add(&self, partition: Partition, key: &[u8]) {
         let mut values = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if values.len() < VALUES_MAX {
             values.insert((partition, Bytes::copy_from_slice(key)));

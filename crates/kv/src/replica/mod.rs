@@ -51,7 +51,10 @@ pub use export::KvExport;
 pub use import::KvImport;
 pub use store::ReplicatedStore;
 
+pub(crate) use damage::DamagedValues;
 pub(crate) use large_reads::{CopyBytes, SharedCopy, ValueCopy};
 pub(crate) use record::{DataGeneration, PartitionState, split_head_key};
 pub(crate) use replay::{has_log, replay_stopped};
-pub(crate) use tables::{ACCEPTORS, META_WAL, REPLICA_HEADS, STATES, open_if_exists, read_value};
+pub(crate) use tables::{
+    ACCEPTORS, META_WAL, REPLICA_HEADS, STATES, is_owner, open_if_exists, read_state, read_value,
+};

@@ -35,7 +35,7 @@ use super::wal::Wal;
 use super::writer::{BatchReply, FlushCallback, ReplicaWriter, ReplicaWriterCommand, now};
 use crate::compaction::Compacted;
 use crate::disk::{Disk, DiskCapacity, FatalHook};
-use crate::dump::LiveDump;
+use crate::dump::{BackupCursor, DumpCursor, DumpScope, LiveCursor, LiveDump};
 use crate::engine::{DATABASE_FILE, DatabaseOwnership, Engine, EngineError, OpenError, catch_engine_panic};
 use crate::options::{CHUNK_BYTES, KvOptions};
 use crate::record::{ValueContent, ValueHead, content_checksum};
@@ -242,7 +242,22 @@ impl ReplicatedStore {
     /// the memtable has to be flushed first.
     pub async fn dump_live(&self) -> Result<LiveDump, StoreError> {
         self.shared.flush().await?;
-        LiveDump::start(Arc::clone(&self.shared.engine), [].into()).await
+        LiveDump::start(Arc::clone(&self.shared.engine), LiveCursor::Store(DumpCursor::default())).await
+    }
+
+    /// Starts a dump of a node, or of some partitions for a backup.
+    ///
+    /// # Errors
+    /// Like [`Self::dump_live`].
+    pub async fn dump_scope(&self, scope: DumpScope) -> Result<LiveDump, StoreError> {
+        let cursor = match scope {
+            DumpScope::Node(node) => LiveCursor::Store(DumpCursor::of_node(node)),
+            DumpScope::Backup(partitions) => {
+                LiveCursor::Backup(BackupCursor::new(partitions, Some(Arc::clone(&self.shared.damaged))))
+            }
+        };
+        self.shared.flush().await?;
+        LiveDump::start(Arc::clone(&self.shared.engine), cursor).await
     }
 
     /// Writes all queued batches and closes the engine. Returns when both are done.

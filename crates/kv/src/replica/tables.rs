@@ -5,9 +5,12 @@ use std::collections::BTreeMap;
 use redb::{
     ReadOnlyTable, ReadTransaction, ReadableTable, Table, TableDefinition, TableError, WriteTransaction,
 };
-use ringway_topology::Partition;
+use ringway_node::ownership::Copy;
+use ringway_topology::{Partition, StoreId};
 
-use super::record::{DataGeneration, PartitionState, RecordDefect, decode_router, encode_router};
+use super::record::{
+    DataGeneration, PartitionState, RecordDefect, decode_acceptor, decode_router, encode_router,
+};
 use super::requests::RouterHistory;
 use crate::engine::{CHUNKS, EngineError, META};
 use crate::options::CHUNK_BYTES;
@@ -168,7 +171,7 @@ pub(crate) fn open_if_exists<K: redb::Key + 'static, V: redb::Value + 'static>(
 }
 
 /// Reads the state of a partition's data.
-pub(super) fn read_state(
+pub(crate) fn read_state(
     txn: &ReadTransaction,
     partition: Partition,
 ) -> Result<Result<Option<PartitionState>, RecordDefect>, EngineError> {
@@ -215,4 +218,18 @@ pub(super) fn log_range(
 ) -> std::ops::RangeInclusive<LogKey> {
     let DataGeneration { partition, number } = generation;
     (partition.0, number, first, 0)..=(partition.0, number, last, u32::MAX)
+}
+
+/// Whether the stored claim of a partition names `store`, and its data is that of an owner. False if the record is
+/// damaged.
+pub(crate) fn is_owner(
+    txn: &ReadTransaction,
+    partition: Partition,
+    store: StoreId,
+) -> Result<bool, EngineError> {
+    let Some(acceptors) = open_if_exists(txn, ACCEPTORS)? else { return Ok(false) };
+    let Some(record) = acceptors.get(partition.0)? else { return Ok(false) };
+    let Ok(acceptor) = decode_acceptor(partition, record.value()) else { return Ok(false) };
+    let is_named = acceptor.claim.is_some_and(|claim| claim.owners.iter().any(|owner| owner.store == store));
+    Ok(is_named && acceptor.copy == Copy::Owned)
 }

@@ -346,7 +346,7 @@ impl OwnerHandle {
         Ok(response)
     }
 
-    async fn query<T: Send + 'static>(
+    pub(super) async fn query<T: Send + 'static>(
         &self,
         query: impl FnOnce(&Ownership, Duration) -> T + Send + 'static,
     ) -> Result<T, OwnerUnavailable> {

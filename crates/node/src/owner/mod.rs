@@ -17,6 +17,7 @@
 //! Every queue is bounded; docs/reference/node-contract.md says what happens to requests and messages beyond the bounds.
 
 mod compaction;
+mod confirmed;
 mod disk_watch;
 pub(crate) mod engine;
 pub(crate) mod entries;

@@ -56,6 +56,27 @@ async fn takeover_keeps_acknowledged_writes_and_the_old_primary_catches_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_primary_with_a_quorum_confirms_positions_for_a_backup() {
+    let mut cluster = Cluster::with_short_lease(3, 3).await;
+    let all: Vec<Partition> = (0..PARTITIONS).map(Partition).collect();
+    let [primary, replica] = [0, 1].map(|at| cluster.slots[at].owner_handle().clone());
+    let confirm_all = async || {
+        wait_until("all are confirmed", async || primary.confirmed_positions(&all).await.len() == all.len())
+            .await;
+        primary.confirmed_positions(&all).await
+    };
+    let before = confirm_all().await;
+    assert_eq!(cluster.request(1, Method::PUT, "k", "v").await.status, StatusCode::CREATED);
+    let written = cluster.partition_of("k");
+    assert!(confirm_all().await[&written] > before[&written], "the position includes the write");
+    assert_eq!(replica.confirmed_positions(&all).await, BTreeMap::new());
+
+    cluster.kill(1).await;
+    cluster.kill(2).await;
+    assert_eq!(primary.confirmed_positions(&all).await, BTreeMap::new(), "the others may have a new primary");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_that_loses_the_lead_again_and_again_counts_as_flapping() {
     let cluster = Cluster::with_short_lease(3, 3).await;
     cluster.set_desired_placement(&(0..PARTITIONS).map(|p| (Partition(p), vec![0, 1, 2])).collect());

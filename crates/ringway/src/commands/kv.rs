@@ -1,4 +1,4 @@
-//! `ringway kv` runs a storage node; `ringway kv dump` backs one up; `ringway kv readmit` lets a refused one return.
+//! `ringway kv` runs a storage node; `ringway kv dump` prints its data; `ringway kv readmit` lets a refused one return.
 
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
@@ -8,14 +8,15 @@ use std::time::Duration;
 use ringway_admin::api::PartitionsView;
 use ringway_admin::client::AdminClient;
 use ringway_config::Config;
+use ringway_kv::dump_format::DumpCluster;
 use ringway_kv::{DumpCounts, DumpError, KvStore};
 use ringway_node::Readmission;
 
 use crate::cli::{ADMIN_VARIABLE, RunArgs};
 use crate::commands::{load, runtime};
 use crate::exit::Failure;
-use crate::process;
 use crate::progress_line::{ProgressLine, estimate};
+use crate::{log, process};
 
 /// Time between two updates of the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -60,6 +61,13 @@ pub(crate) fn readmit(dir: &Path) -> Result<ExitCode, Failure> {
 /// The directory is in use, is damaged or is not a data directory, or a value is corrupt. The message names the file
 /// and the cause.
 pub(crate) fn dump(dir: &Path) -> Result<ExitCode, Failure> {
+    if DumpCluster::of_directory(dir)?.is_none() {
+        log::write_line(format_args!(
+            "warning: {} does not record which partitions its node owns, of how many, so a restore cannot check \
+             that this dump is part of a complete set. Dump every node, or use `ringway kv backup`",
+            dir.display()
+        ));
+    }
     let mut out = BufWriter::new(io::stdout().lock());
     let outcome = KvStore::dump(dir, &mut out).and_then(|dumped| {
         out.flush()?;

@@ -9,9 +9,9 @@ use ringway_control::{ClaimHint, Impairment};
 use ringway_kv::KvStore;
 use ringway_member::{Keyring, Member, MemberHandle, Readiness};
 use ringway_node::owner::MemberBridge;
-use ringway_node::{EarlyCrashes, Identity, OwnerHandle, Readmission};
+use ringway_node::{EarlyCrashes, Identity, OwnerHandle, Readmission, partition_count};
 use ringway_proxy::ClaimHints;
-use ringway_topology::ClusterUuid;
+use ringway_topology::{ClusterUuid, PartitionCount};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -47,6 +47,7 @@ pub(super) fn connect(
     }
     if let Some(owner) = owner.cloned() {
         let keyring = member.keyring();
+        let partitions = member.snapshot().load().settings().partitions;
         let (readiness, member) = (member.readiness(), member.handle());
         tasks.push(tokio::spawn(pass_keys(keyring, owner.clone())));
         let start = start_ownership(
@@ -54,6 +55,7 @@ pub(super) fn connect(
             member,
             owner.clone(),
             identity,
+            partitions,
             early_crashes.clone(),
             failure_sender,
         );
@@ -138,6 +140,7 @@ async fn start_ownership(
     member: MemberHandle,
     owner: OwnerHandle,
     identity: Arc<Mutex<Identity>>,
+    partitions: PartitionCount,
     early_crashes: EarlyCrashes,
     failure_sender: watch::Sender<Option<String>>,
 ) -> bool {
@@ -146,7 +149,11 @@ async fn start_ownership(
     }
     let start_mark = tokio::task::spawn_blocking(move || {
         early_crashes.assume_crash();
-        identity.lock().unwrap_or_else(PoisonError::into_inner).mark_start()
+        let mut identity = identity.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Err(error) = partition_count::record(identity.data_dir(), partitions) {
+            tracing::warn!(%error, "the number of partitions was not stored for `kv dump --dir`");
+        }
+        identity.mark_start()
     });
     match start_mark.await {
         Ok(Ok(nonce)) => {

@@ -7,7 +7,8 @@ use anyhow::Context;
 use futures_util::future::BoxFuture;
 use ringway_admin::NodeStore;
 use ringway_kv::{
-    Compacted, DiskSpace, FATAL_EXIT_CODE, KvOptions, KvStore, LiveDump, OpenError, ReplicatedStore,
+    Compacted, DiskSpace, DumpScope, FATAL_EXIT_CODE, KvOptions, KvStore, LiveDump, OpenError,
+    ReplicatedStore,
 };
 use ringway_node::StoreError;
 use ringway_topology::{Ownership, Partition, StoreId};
@@ -98,6 +99,13 @@ impl NodeStore for Store {
         match self {
             Self::Plain(store) => Box::pin(store.dump_live_without(foreign)),
             Self::Replicated(store) => Box::pin(store.dump_live()),
+        }
+    }
+
+    fn dump_scope(&self, scope: DumpScope) -> BoxFuture<'_, Result<LiveDump, StoreError>> {
+        match self {
+            Self::Plain(store) => Box::pin(store.dump_scope(scope)),
+            Self::Replicated(store) => Box::pin(store.dump_scope(scope)),
         }
     }
 }

@@ -143,6 +143,18 @@ async fn damaged_values_are_repaired_from_another_owner() {
 }
 
 #[tokio::test]
+async fn backup_reports_a_damaged_value_and_has_it_mended() {
+    let (_dir, store) = filled().await;
+    let number = store.shared.engine.read(|txn| read_state(txn, P)).unwrap().unwrap().unwrap().generation;
+    let head_key = DataGeneration { partition: P, number }.head_key(&[4]);
+    tamper(&store, |txn| flip(&mut txn.open_table(REPLICA_HEADS).unwrap(), head_key.as_slice(), 50));
+    let lines = super::backups::dump_lines(&store, crate::DumpScope::Backup([(P, at(1))].into())).await;
+    let damage = lines.last().unwrap()["damage"].as_str().expect("the partition is damaged");
+    assert!(damage.contains("checksum") && damage.contains("`\\x04`"), "{damage}");
+    assert_eq!(store.take_damaged(), [(P, Bytes::from_static(&[4]))]);
+}
+
+#[tokio::test]
 async fn damaged_value_is_not_served_exported_or_used_to_evaluate_preconditions() {
     let (_dir, store) = filled().await;
     let head = |txn: &redb::ReadTransaction| {

@@ -19,6 +19,7 @@ use crate::options::CHUNK_BYTES;
 use crate::record::content_checksum;
 use crate::replica::wal::WAL_FILES;
 
+mod backups;
 mod compaction;
 mod copies;
 mod encodings;
