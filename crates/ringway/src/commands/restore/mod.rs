@@ -1,11 +1,14 @@
-//! `ringway kv restore`: writes the output of `ringway kv dump` to a cluster.
+//! `ringway kv restore`: writes the output of `ringway kv backup` or `ringway kv dump` to a cluster.
 //!
 //! Values are written with ordinary requests, so the cluster may have other nodes and partitions than the dumped one.
 //! At most [`IN_FLIGHT_BYTES`] bytes of values are in memory, or a single larger value.
 
 mod cluster;
+mod coverage;
 mod dumps;
+mod reader;
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -14,13 +17,14 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use ringway_admin::text::bytes;
+use ringway_admin::text::{bytes, first_ranges};
 use ringway_backends::ClientTls;
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
 
 use self::cluster::{Mode, Outcome, RestoreClient};
+use self::coverage::{CopyPlace, SetVerdict};
 use self::dumps::{DumpItem, Dumps, Entry};
 use crate::cli::RestoreArgs;
 use crate::commands::{print, print_json};
@@ -54,6 +58,10 @@ struct RestoreSummary {
     /// Damaged or missing values in the dumps.
     damaged: u64,
     damages: Vec<String>,
+    /// Partitions that no dump has.
+    missing_partitions: u64,
+    /// Dumps that do not say what they cover.
+    unchecked_dumps: u64,
 }
 
 impl RestoreSummary {
@@ -88,7 +96,15 @@ impl RestoreSummary {
         }
     }
 
-    /// Whether all data in the dumps is in the cluster.
+    fn count_gaps(&mut self, verdict: &SetVerdict) {
+        self.missing_partitions = verdict.missing.values().map(|partitions| partitions.len() as u64).sum();
+        self.unchecked_dumps = verdict.unchecked.len() as u64;
+        for gap in verdict.gaps() {
+            self.damage(gap);
+        }
+    }
+
+    /// Whether the dumps are complete, and all their data is in the cluster.
     fn is_complete(&self) -> bool {
         self.differ + self.missing + self.damaged == 0
     }
@@ -115,6 +131,11 @@ impl RestoreSummary {
                 "the cluster keeps its own values; --overwrite replaces them by those of the dump\n",
             );
         }
+        if self.missing_partitions > 0 {
+            out.push_str(
+                "the keys of the missing partitions need the dumps of the other nodes, or another backup\n",
+            );
+        }
         out
     }
 }
@@ -125,12 +146,13 @@ fn lock_summary(summary: &SharedSummary) -> std::sync::MutexGuard<'_, RestoreSum
     summary.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Restores the dumps. Exit code 0 when all their data is in the cluster, 1 when a value differs, is missing or is
-/// damaged.
+/// Restores the dumps. Exit code 0 when they are complete and all their data is in the cluster, 1 when a value differs,
+/// is missing or is damaged.
 ///
 /// # Errors
-/// A dump cannot be read, or the cluster refuses a value or stops answering. Values that were already written stay, and
-/// running the same command again continues the restore.
+/// Exit code 2 for an incomplete set of files, unless `--incomplete` allows it. Exit code 1 if a dump cannot be read,
+/// or the cluster refuses a value or stops answering. Values that were already written stay, and running the same
+/// command again continues the restore.
 pub(crate) async fn run(args: &RestoreArgs) -> Result<ExitCode, Failure> {
     let mode = match (args.compare, args.overwrite) {
         (true, _) => Mode::Compare,
@@ -141,12 +163,11 @@ pub(crate) async fn run(args: &RestoreArgs) -> Result<ExitCode, Failure> {
         return Err(Failure::bad_input("--ca FILE and a target with https:// need each other"));
     }
     client_tls(args).iter().try_for_each(ClientTls::check).map_err(Failure::bad_input)?;
-    let (files, incomplete) = (args.files.clone(), args.incomplete);
-    let dumps = tokio::task::spawn_blocking(move || Dumps::open(&files, incomplete)).await?;
-    let dumps = Arc::new(dumps.map_err(|error| Failure::from(error).of_input())?);
+    let dumps = Arc::new(Dumps::open(&args.files).map_err(|error| Failure::from(error).of_input())?);
+    let superseded = check(&dumps, args.incomplete).await?;
     let summary = SharedSummary::default();
     let restored = tokio::select! {
-        restored = restore(args, mode, Arc::clone(&dumps), &summary) => restored,
+        restored = restore(args, mode, Arc::clone(&dumps), superseded, &summary) => restored,
         never = report_progress(&dumps, &summary) => match never {},
     };
     let summary = lock_summary(&summary).clone();
@@ -162,6 +183,40 @@ pub(crate) async fn run(args: &RestoreArgs) -> Result<ExitCode, Failure> {
         print(&summary.render())?;
     }
     Ok(if summary.is_complete() { ExitCode::SUCCESS } else { ExitCode::from(exit::FAILED) })
+}
+
+/// Checks the files before anything is written. Returns the copies that the restore leaves out.
+async fn check(dumps: &Arc<Dumps>, allows_incomplete: bool) -> Result<BTreeSet<CopyPlace>, Failure> {
+    let checking = tokio::task::spawn_blocking({
+        let dumps = Arc::clone(dumps);
+        move || dumps.check()
+    });
+    let verdict = tokio::select! {
+        checked = checking => checked??,
+        never = report_check(dumps) => match never {},
+    };
+    dumps.read.store(0, Ordering::Relaxed);
+    let Some(verdict) = verdict else { return Ok(BTreeSet::new()) };
+    let gaps = verdict.gaps();
+    if !gaps.is_empty() && !allows_incomplete {
+        return Err(Failure::bad_input(format!(
+            "the dumps are incomplete, so nothing was restored or compared:\n  {}\n  next: add whole dumps of the \
+             other nodes, or use a file of `ringway kv backup`; --incomplete restores what these dumps have",
+            gaps.join("\n  ")
+        )));
+    }
+    warn(&verdict);
+    Ok(verdict.superseded)
+}
+
+/// Reports the progress of the check on standard error until this future is dropped.
+async fn report_check(dumps: &Dumps) -> Infallible {
+    let mut line = ProgressLine::new();
+    loop {
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+        let read = bytes(dumps.read.load(Ordering::Relaxed));
+        line.show(format_args!("checking the dumps: {read} of {}", bytes(dumps.bytes.unwrap_or(0))));
+    }
 }
 
 fn client_tls(args: &RestoreArgs) -> Option<ClientTls> {
@@ -192,6 +247,7 @@ async fn restore(
     args: &RestoreArgs,
     mode: Mode,
     dumps: Arc<Dumps>,
+    superseded: BTreeSet<CopyPlace>,
     summary: &SharedSummary,
 ) -> anyhow::Result<()> {
     let (entry_sender, entry_receiver) = mpsc::channel::<(Entry, OwnedSemaphorePermit)>(CONNECTIONS);
@@ -213,7 +269,7 @@ async fn restore(
     let (summary, runtime) = (Arc::clone(summary), tokio::runtime::Handle::current());
     let memory_permits = Arc::new(Semaphore::new(IN_FLIGHT_BYTES));
     tasks.spawn_blocking(move || {
-        dumps.read(|item| {
+        let verdict = dumps.read(&superseded, |item| {
             match item {
                 DumpItem::Damaged(why) => lock_summary(&summary).damage(why),
                 DumpItem::Value(entry) => {
@@ -226,12 +282,35 @@ async fn restore(
                 }
             }
             Ok(())
-        })
+        })?;
+        lock_summary(&summary).count_gaps(&verdict);
+        if dumps.bytes.is_none() {
+            warn_after_stream(&verdict);
+        }
+        Ok(())
     });
     while let Some(result) = tasks.join_next().await {
         result??;
     }
     Ok(())
+}
+
+/// Warns of what is known only at the end of standard input or a pipe.
+fn warn_after_stream(verdict: &SetVerdict) {
+    warn(verdict);
+    if !verdict.differing.is_empty() {
+        log::write_line(format_args!(
+            "warning: the input has older and newer copies of partitions {}, and all were read, so old or deleted \
+             values may have returned. Restore from files, where only the newest copy counts",
+            first_ranges(verdict.differing.iter().copied())
+        ));
+    }
+}
+
+fn warn(verdict: &SetVerdict) {
+    for warning in verdict.warnings() {
+        log::write_line(format_args!("warning: {warning}"));
+    }
 }
 
 /// Reports the progress on standard error until this future is dropped.
