@@ -7,6 +7,7 @@ mod access_log;
 mod admin_access;
 mod announce;
 mod backends;
+mod backup;
 mod bad_input;
 mod balancer;
 mod certificates;

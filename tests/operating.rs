@@ -36,13 +36,14 @@ const RESTART: &str = "Rolling restart";
 const BLOCK_TIMEOUT: Duration = TIMEOUT.saturating_mul(5);
 
 /// Commands with a default address: the command, the option that sets the address, and the default.
-const DEFAULT_ADDRESSES: [(&str, &str, &str); 7] = [
+const DEFAULT_ADDRESSES: [(&str, &str, &str); 8] = [
     ("ringway explain", "--admin", "http://127.0.0.1:8081"),
     ("ringway status", "--admin", "http://127.0.0.1:8081"),
     ("ringway plan", "--admin", "http://127.0.0.1:8081"),
     ("ringway keys", "--admin", "http://127.0.0.1:8081"),
     ("ringway members", "--admin", "http://127.0.0.1:8081"),
     ("ringway restart", "--admin", "http://127.0.0.1:8081"),
+    ("ringway kv backup", "--admin", "http://127.0.0.1:8081"),
     ("ringway kv restore", "--target", "http://127.0.0.1:8080"),
 ];
 

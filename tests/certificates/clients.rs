@@ -165,7 +165,7 @@ fn storage_nodes_serve_each_other_proxies_and_commands_by_their_certificates() {
         assert_has(&site.curl(&format!("{url}/readyz")), " 200");
     }
     let target = format!("--target {} --ca ca.pem", proxy.url);
-    site.run(&format!("$RINGWAY kv dump --admin {} > dump", nodes[0].admin));
+    site.run(&format!("$RINGWAY kv backup dump --admin {}", proxy.admin));
     assert_has(&site.output(&format!("$RINGWAY kv restore dump {target}")), "403");
     assert_has(
         &site.run(&format!("$RINGWAY kv restore dump {target} --certificate server.both")),

@@ -78,6 +78,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "messages" => messages(),
         "data-plane" => data_plane(),
         "scaling" => scaling(),
+        "backup" => backup(),
         "full-disk" => full_disk(),
         "failing-disk" => failing_disk(),
         "compaction" => compaction(),
@@ -154,6 +155,7 @@ fn unknown(problem: &str) -> Result<()> {
          messages     {MESSAGES} generated requests and as many responses, valid and broken, through a proxy\n  \
          data-plane   {DATA_PLANE_SEEDS} simulated runs of the request path, with faults of clients, backends and links\n  \
          scaling      where the keys are in {SCALING_SEEDS} simulated days of an autoscaler, with and without slow start\n  \
+         backup       1 GB is backed up under load, during a join and a crash; RINGWAY_BACKUP_MEGABYTES sets the size\n  \
          full-disk    the store on a file system that is really full; mounts a tmpfs, needs root\n  \
          failing-disk a disk that fails to write, then a power cut; makes a loop device, needs root\n  \
          resources    memory and CPU time of an idle node, and memory with slow clients of the store and of Redis\n  \
@@ -269,6 +271,11 @@ fn scaling() -> Result<()> {
         &["--nocapture"],
         &[("RINGWAY_SEEDS", &seeds)],
     )
+}
+
+/// Backs a cluster up under load and faults, and checks the restore.
+fn backup() -> Result<()> {
+    run_tests(RELEASE, &ALL_PROCESSES, &["backup::under_load::", "--ignored", "--nocapture"], &[])
 }
 
 /// Runs the store's test on a full file system. Other commands skip it, because not every machine allows it to mount

@@ -403,9 +403,14 @@ pub(crate) struct KvArgs {
 /// Subcommands of `kv`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum KvCommand {
-    /// Back up a node: print its partitions, keys and values as JSON lines.
+    /// Back up a running cluster: write every partition into one file, or fail.
+    ///
+    /// The backup has every write that was acknowledged before it began. The cluster keeps serving. This machine must
+    /// reach the admin listeners of the nodes.
+    Backup(BackupArgs),
+    /// Print the partitions, keys and values of one node as JSON lines.
     Dump(DumpArgs),
-    /// Restore dumps into a running or new cluster: write missing keys, and list keys whose values differ.
+    /// Restore a backup into a running or new cluster: write missing keys, and list keys whose values differ.
     Restore(Box<RestoreArgs>),
     /// Give the space of deleted values back to the file system, one node after the other.
     ///
@@ -442,6 +447,26 @@ pub(crate) struct ReadmitArgs {
     pub dir: PathBuf,
 }
 
+/// Arguments of `kv backup`.
+#[derive(Debug, Args)]
+pub(crate) struct BackupArgs {
+    /// The file to write (`-`: standard output). An existing file is replaced only by a complete backup.
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+    /// The admin listener of a proxy or a node.
+    #[arg(
+        long,
+        value_name = "URL",
+        env = ADMIN_VARIABLE,
+        hide_env_values = true,
+        default_value = ADMIN_DEFAULT
+    )]
+    pub admin: String,
+    /// How long to keep trying while no node sends any of the missing partitions (30s, 5m).
+    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = parse_duration)]
+    pub timeout: Duration,
+}
+
 /// Arguments of `kv dump`.
 #[derive(Debug, Args)]
 pub(crate) struct DumpArgs {
@@ -461,9 +486,10 @@ pub(crate) struct DumpArgs {
 /// Arguments of `kv restore`.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// The output of `ringway kv dump`, one file per node (`-`: standard input).
+    /// The file of `ringway kv backup`, or one of `ringway kv dump` for each node (`-`: standard input).
     ///
-    /// If several files hold a copy of the same partition, the newest copy counts.
+    /// If several files hold a copy of the same partition, the newest copy counts. Files are checked for missing
+    /// partitions before anything is written, and standard input afterwards.
     #[arg(value_name = "FILE", default_value = "-")]
     pub files: Vec<PathBuf>,
     /// A proxy or any storage node to write to: `http[s]://HOST:PORT`, or a URL with `{key}` in its path.
@@ -481,7 +507,7 @@ pub(crate) struct RestoreArgs {
     /// Write nothing, only list keys that differ or are missing.
     #[arg(long, conflicts_with = "overwrite")]
     pub compare: bool,
-    /// Restore what a dump has even if it was cut short. Without it, such a dump is refused.
+    /// Restore what the files have even if they lack partitions or were cut short. The exit code is then 1.
     #[arg(long)]
     pub incomplete: bool,
     /// Print JSON.

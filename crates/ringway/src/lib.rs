@@ -85,6 +85,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Announce(args) => commands::announce::run(*args, cli.pool),
         Command::AnnouncedChild(args) => commands::announce::become_child(&args),
         Command::Kv(args) => match args.command {
+            Some(KvCommand::Backup(args)) => commands::runtime()?.block_on(commands::backup::run(&args)),
             Some(KvCommand::Dump(args)) => match &args.dir {
                 Some(dir) => commands::kv::dump(dir),
                 None => commands::runtime()?.block_on(commands::kv::dump_live(args.admin, args.owned)),

@@ -2,6 +2,7 @@
 
 pub(crate) mod addresses;
 pub(crate) mod announce;
+pub(crate) mod backup;
 pub(crate) mod check;
 pub(crate) mod compact;
 pub(crate) mod completion;
