@@ -59,6 +59,9 @@ spec:
             # Kubernetes 1.35 and later copy this label from the machine. Without the label there is one zone.
             - name: ZONE
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
+            # `ringway kv backup -` keeps a large partition in a temporary file, and the root is read-only.
+            - name: TMPDIR
+              value: /var/lib/ringway
           ports:
             - { name: data, containerPort: 8080 }
             - { name: admin, containerPort: 8081 }
