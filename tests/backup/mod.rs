@@ -69,7 +69,10 @@ fn backup_has_each_key_once_with_a_node_down_and_fails_without_a_quorum() {
     let of_one_node = run_ok(&["kv", "dump", "--admin", &cluster.nodes[0].admin]);
     let gap = "of the 128 partitions of cluster test";
     assert_outcome(&restore(&cluster, &of_one_node, &[]), 2, gap);
-    assert_outcome(&restore(&cluster, &of_one_node, &["--compare"]), 2, gap);
+    let compared = restore(&cluster, &of_one_node, &["--compare", "--json"]);
+    assert_outcome(&compared, 2, gap);
+    let summary: Value = serde_json::from_slice(&compared.stdout).unwrap();
+    assert!(summary["missing_partitions"].as_u64().unwrap() > 0 && summary["same"] == 0, "{summary}");
     assert_outcome(&restore(&cluster, &of_one_node, &["--incomplete"]), 1, gap);
     assert_outcome(&restore_from_standard_input(&cluster, &of_one_node), 1, gap);
 

@@ -164,7 +164,7 @@ pub(crate) async fn run(args: &RestoreArgs) -> Result<ExitCode, Failure> {
     }
     client_tls(args).iter().try_for_each(ClientTls::check).map_err(Failure::bad_input)?;
     let dumps = Arc::new(Dumps::open(&args.files).map_err(|error| Failure::from(error).of_input())?);
-    let superseded = check(&dumps, args.incomplete).await?;
+    let superseded = check(&dumps, args).await?;
     let summary = SharedSummary::default();
     let restored = tokio::select! {
         restored = restore(args, mode, Arc::clone(&dumps), superseded, &summary) => restored,
@@ -186,7 +186,7 @@ pub(crate) async fn run(args: &RestoreArgs) -> Result<ExitCode, Failure> {
 }
 
 /// Checks the files before anything is written. Returns the copies that the restore leaves out.
-async fn check(dumps: &Arc<Dumps>, allows_incomplete: bool) -> Result<BTreeSet<CopyPlace>, Failure> {
+async fn check(dumps: &Arc<Dumps>, args: &RestoreArgs) -> Result<BTreeSet<CopyPlace>, Failure> {
     let checking = tokio::task::spawn_blocking({
         let dumps = Arc::clone(dumps);
         move || dumps.check()
@@ -198,7 +198,12 @@ async fn check(dumps: &Arc<Dumps>, allows_incomplete: bool) -> Result<BTreeSet<C
     dumps.read.store(0, Ordering::Relaxed);
     let Some(verdict) = verdict else { return Ok(BTreeSet::new()) };
     let gaps = verdict.gaps();
-    if !gaps.is_empty() && !allows_incomplete {
+    if !gaps.is_empty() && !args.incomplete {
+        if args.json {
+            let mut summary = RestoreSummary::default();
+            summary.count_gaps(&verdict);
+            print_json(&summary)?;
+        }
         return Err(Failure::bad_input(format!(
             "the dumps are incomplete, so nothing was restored or compared:\n  {}\n  next: add whole dumps of the \
              other nodes, or use a file of `ringway kv backup`; --incomplete restores what these dumps have",
