@@ -123,6 +123,6 @@ pub struct RecoveredPartition {
     pub trimmed: Position,
     /// The last applied position: `trimmed` or later.
     pub applied: Position,
-    /// The log after `trimmed`, without gaps. It contains applied entries too, which owners that lag behind may need.
+    /// The log after `trimmed`, without gaps. It may contain applied entries too, which owners that lag behind may need.
     pub log: Vec<Arc<Entry>>,
 }

@@ -69,7 +69,8 @@ pub trait ReplicaStore: Send + Sync + 'static {
     /// The receiver's side of a partition copy.
     type Import: Import;
 
-    /// Reads the state that the protocol starts with. Called once, before any other method. Blocks.
+    /// Reads the state that the protocol starts with. Called once, before any other method. Blocks. A log may be trimmed
+    /// further than the protocol has asked, up to its last applied entry.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] names a partition whose acceptor, state or log is damaged or incomplete. One damaged
