@@ -16,7 +16,7 @@ const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const WRITERS: usize = 8;
 
 fn database_bytes(dir: &Path, node: &str) -> usize {
-    fs::metadata(dir.join(node).join("kv.redb")).unwrap().blocks() as usize * 512
+    fs::metadata(dir.join("data").join(node).join("kv.redb")).unwrap().blocks() as usize * 512
 }
 
 /// Calls `send` with the URL of each of these keys, from several threads.

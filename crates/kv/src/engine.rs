@@ -226,10 +226,13 @@ impl Engine {
     /// Measures the disk, and returns which writes it can take. Only the thread that writes may call this.
     pub(crate) fn check_disk(&self) -> DiskCapacity {
         self.disk.sample();
+        // The result of an earlier snapshot may call for a new one.
+        self.disk.meter.await_measurement_if_low();
         if self.disk.meter.is_measurement_due()
             && let Ok((_, snapshot)) = self.snapshot()
         {
             self.disk.meter.begin_measurement(snapshot);
+            self.disk.meter.await_measurement_if_low();
         }
         self.disk.check_capacity()
     }

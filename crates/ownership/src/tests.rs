@@ -821,7 +821,8 @@ fn replica_serves_reads_again_after_a_restart_that_reset_its_clock() {
     world.receive(3, 1, earlier);
     world.crash(3);
     world.start(3);
-    world.run(ms(2_000));
+    // One heartbeat fetches the new stamp, and the next one returns it.
+    world.run(Timing::default().heartbeat_max * 2);
     assert_eq!(world.epoch(3), Epoch(1));
     assert!(world.any_read(3).is_ok());
 }

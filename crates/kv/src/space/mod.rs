@@ -68,6 +68,8 @@ pub(crate) struct SpaceMeter {
     ledger: Arc<Mutex<SpaceLedger>>,
     /// A running measurement holds a clone, so the reference count tells whether there is one.
     running: Arc<()>,
+    /// Closes at the end of the last measurement. `None` once the writing thread has waited for it.
+    ended: Mutex<Option<mpsc::Receiver<()>>>,
     started: Instant,
 }
 
@@ -75,7 +77,7 @@ impl SpaceMeter {
     #[expect(clippy::disallowed_methods, reason = "a steady clock paces the measurements")]
     pub(crate) fn new(free_bytes_min: u64) -> Self {
         let ledger = Arc::new(Mutex::new(SpaceLedger::new(free_bytes_min)));
-        Self { ledger, running: Arc::default(), started: Instant::now() }
+        Self { ledger, running: Arc::default(), ended: Mutex::default(), started: Instant::now() }
     }
 
     pub(crate) fn ledger(&self) -> MutexGuard<'_, SpaceLedger> {
@@ -92,8 +94,8 @@ impl SpaceMeter {
         let running = Arc::clone(&self.running);
         let started = self.started;
         let sample = self.ledger().sample();
-        let is_low = self.ledger().is_low();
-        let (ended_sender, ended) = mpsc::channel::<()>();
+        let (ended_sender, ended) = mpsc::channel();
+        *lock(&self.ended) = Some(ended);
         let measure = move || {
             let began_at = started.elapsed();
             if let Some(used_bytes) = used_bytes(snapshot, sample) {
@@ -110,7 +112,15 @@ impl SpaceMeter {
         if let Err(error) = std::thread::Builder::new().name("kv-space".to_owned()).spawn(measure) {
             tracing::warn!(%error, "the reusable space of the database is not measured");
         }
-        if is_low {
+    }
+
+    /// Waits for the running measurement if space is low: once, and at most for [`MEASUREMENT_WAIT_MAX`].
+    pub(crate) fn await_measurement_if_low(&self) {
+        if !self.ledger().is_low() {
+            return;
+        }
+        let ended = lock(&self.ended).take();
+        if let Some(ended) = ended {
             // The result is in the ledger, now or later.
             let _ = ended.recv_timeout(MEASUREMENT_WAIT_MAX);
         }
@@ -138,6 +148,6 @@ fn used_bytes(snapshot: ReadTransaction, sample: DiskSample) -> Option<u64> {
     Some(sample.database_bytes)
 }
 
-fn lock(ledger: &Mutex<SpaceLedger>) -> MutexGuard<'_, SpaceLedger> {
-    ledger.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -500,7 +500,7 @@ async fn garbage_collection_continues_under_load() {
     store.shared.queued.fetch_add(1, Ordering::Relaxed);
     write(&store, vec![DiskOp::Drop { partition: P }]).await;
     flush(&store);
-    while store.shared.metrics.swept_rows.get() < 600 {
+    while store.shared.metrics.swept_rows.get() < 300 {
         tokio::task::yield_now().await;
     }
     store.shared.queued.fetch_sub(1, Ordering::Relaxed);

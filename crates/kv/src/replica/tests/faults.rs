@@ -31,11 +31,15 @@ fn flip<K: redb::Key + 'static>(
     table.insert(&key, record.as_slice()).unwrap();
 }
 
+async fn fill(store: &ReplicatedStore) {
+    let writes: Vec<_> = (0..9u64).map(|n| (request(1, n + 1, 1), put(&[n as u8], &value(100, 1)))).collect();
+    apply_all(store, 0, &writes).await;
+    write(store, vec![DiskOp::Round(3), acceptor(Q)]).await;
+}
+
 async fn filled() -> (TempDir, ReplicatedStore) {
     let (dir, store) = new();
-    let writes: Vec<_> = (0..9u64).map(|n| (request(1, n + 1, 1), put(&[n as u8], &value(100, 1)))).collect();
-    apply_all(&store, 0, &writes).await;
-    write(&store, vec![DiskOp::Round(3), acceptor(Q)]).await;
+    fill(&store).await;
     flush(&store);
     (dir, store)
 }
@@ -81,7 +85,10 @@ async fn recovery_error_names_the_damaged_vote_or_log_record() {
         }),
     ];
     for (what, damage) in damages {
-        let (dir, store) = filled().await;
+        // A replay keeps the applied entries in the stored log.
+        let (first_dir, first_store) = new();
+        fill(&first_store).await;
+        let (dir, store) = crashed(&first_dir);
         let number = generation_of(&store);
         tamper(&store, |txn| damage(txn, number));
         store.close().await;

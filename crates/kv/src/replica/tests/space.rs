@@ -123,8 +123,10 @@ impl SmallDisk {
     }
 
     pub(super) async fn wait_for_room(&self, context: &str) {
+        // An idle flusher checks the disk only once a second. Each flush makes it check.
         let has_room = async || {
-            self.store.shared.check_disk();
+            write(&self.store, vec![acceptor(P)]).await;
+            flush(&self.store);
             self.store.has_room()
         };
         ringway_testkit::wait::until(context, has_room).await;
@@ -172,7 +174,8 @@ async fn free_and_fill(seed: u64) {
         disk.wait_for_room(&context).await;
         disk.fill(size).await;
         let left = disk.true_space();
-        assert!(left < DISK_BYTES / 5, "{context}, and values are refused with {left} left");
+        let ledger = format!("{:?}", disk.store.shared.disk.meter.ledger());
+        assert!(left < DISK_BYTES / 5, "{context}, and values are refused with {left} left: {ledger}");
         assert!(disk.store.shared.disk.has_ballast(), "{context}, but the engine has used the ballast");
     }
     disk.assert_is_whole(&disk.store).await;
