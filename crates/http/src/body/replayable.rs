@@ -500,9 +500,10 @@ impl AttemptBody {
         }
     }
 
-    /// Whether the request has no body.
-    pub(crate) fn is_absent(&self) -> bool {
-        self.shared.is_none()
+    /// [`ReplayableBody::taken_bytes`].
+    #[inline]
+    pub(crate) fn taken_bytes(&self) -> u64 {
+        self.shared.as_ref().map_or(0, |shared| shared.borrow().taken_bytes)
     }
 
     /// Whether the body is known to exceed [`LONG_BODY_BYTES`], or cannot be sent again.

@@ -20,6 +20,10 @@ use crate::upstream::response_body::{RemainingBody, UpstreamBody, UpstreamBodySt
 use crate::upstream::upload::{UploadError, UpstreamUpload};
 use crate::upstream::{ConnectionLease, OutstandingGuard, Tunnel};
 
+/// gunicorn with threads discards a shorter body that the application has not read. With this much left, it closes the
+/// connection. uvicorn discards any body.
+const UNDISCARDED_BODY_BYTES_MIN: u64 = 64 << 10;
+
 /// A request with its head written, ready for a connection.
 #[derive(Debug)]
 pub struct PreparedRequest(UpstreamUpload);
@@ -262,21 +266,17 @@ impl UpstreamCall {
         }
         if !self.input.is_empty() || idle_max.is_zero() {
             self.lease.settle();
-        } else if self.may_be_refusal(status) {
+        } else if self.may_close_without_notice(status) {
             self.lease.release_after_error(idle_max);
         } else {
             self.lease.release(idle_max);
         }
     }
 
-    /// Whether the backend may have raised an exception, or left the request's body unread. A redirect to a login does the
-    /// latter.
+    /// Whether the backend may have raised an exception, or may have left more of the body unread than it discards. No
+    /// status shows whether a body was read.
     #[inline(always)]
-    fn may_be_refusal(&self, status: StatusCode) -> bool {
-        match status.as_u16() {
-            ..300 => false,
-            300..400 => !self.upload.body().is_absent(),
-            400.. => true,
-        }
+    fn may_close_without_notice(&self, status: StatusCode) -> bool {
+        status.as_u16() >= 400 || self.upload.body().taken_bytes() >= UNDISCARDED_BODY_BYTES_MIN
     }
 }

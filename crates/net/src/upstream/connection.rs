@@ -296,7 +296,7 @@ impl ConnectionLease {
         }
     }
 
-    /// [`Self::release`] after an error response. Many backends close the connection soon after one, without notice.
+    /// [`Self::release`] after an error or a large upload. The backend may close the connection soon, without notice.
     pub fn release_after_error(self, idle_max: Duration) {
         if let Some((pool, connection)) = self.into_idle(idle_max) {
             pool.put_back_after_error(connection);

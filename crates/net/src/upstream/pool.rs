@@ -79,7 +79,7 @@ pub struct NodePool {
     tls_fault: Cell<Option<TlsFault>>,
     counters: Arc<NodeConnectionCounters>,
     idle: RefCell<Vec<IdleConnection>>,
-    /// The idle connections whose last response was an error, the oldest first.
+    /// The idle connections that the node may close without notice, the oldest first.
     idle_after_error: RefCell<VecDeque<IdleConnection>>,
     /// [`Self::is_multiplexed`].
     is_multiplexed: bool,

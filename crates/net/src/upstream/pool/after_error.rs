@@ -1,6 +1,6 @@
-//! Connections whose last response was an error.
+//! Connections whose last exchange may have been an error for the backend: an exception, or a large body left unread.
 //!
-//! uvicorn closes its connection after an exception, and gunicorn after a refused upload. Neither says so in the response.
+//! uvicorn closes its connection after the first, and gunicorn after the second. Neither says so in the response.
 //! A request that crosses such a close is lost, so these connections go to requests that can be sent again. Those requests
 //! take them first, and so many errors cost few dials.
 

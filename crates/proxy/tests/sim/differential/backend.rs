@@ -46,7 +46,8 @@ async fn serve_http1(scene: Rc<Scene>, socket: Socket) -> Result<()> {
             output.write_all(b"HTTP/1.1 100 Continue\r\n\r\n").await?;
         }
         let respond = async {
-            let close = if backend.ignores_rest { "connection: close\r\n" } else { "" };
+            let says_close = backend.ignores_rest && backend.announces_close;
+            let close = if says_close { "connection: close\r\n" } else { "" };
             let head = format!("HTTP/1.1 {} X\r\n{close}{}\r\n", backend.status, framing(download));
             output.write_all(head.as_bytes()).await?;
             send_body(&scene, Output::Http1 { socket: &mut output, is_chunked: !download.has_length }).await

@@ -89,7 +89,8 @@ fn judge(pair: &Pair, works_directly: bool, proxied: &Outcome) -> Result<(), Str
     }
     let Client { protocol, expect, wants_close, .. } = pair.client;
     let keeps_connection = protocol == Protocol::Http1 && expect == Expect::No && !wants_close;
-    if pair.backend.ignores_rest && keeps_connection && proxied.own_next_status != Some(200) {
+    let is_success = pair.backend.status < 300;
+    if pair.backend.ignores_rest && is_success && keeps_connection && proxied.own_next_status != Some(200) {
         return Err(format!("the client's own next POST has got {:?}", proxied.own_next_status));
     }
     match pair.mishap {

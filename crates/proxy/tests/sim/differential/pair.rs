@@ -85,6 +85,8 @@ pub(super) struct Backend {
     pub(super) receive_buffer_bytes: usize,
     /// After a response that precedes the end of the body, the backend closes without reading the rest.
     pub(super) ignores_rest: bool,
+    /// Such a response says `Connection: close`.
+    pub(super) announces_close: bool,
 }
 
 /// A body and the pace of its two sides, in bytes per second. `None` is as fast as possible.
@@ -167,7 +169,24 @@ impl Pair {
             upload.write_rate = upload.write_rate.map(|rate| rate.max(upload.bytes / 5));
         }
         client.wants_close = dice.percent(20);
-        Self { setup, client, backend, upload, download, mishap }
+        let mut pair = Self { setup, client, backend, upload, download, mishap };
+        if mishap.is_none() && backend.protocol == Protocol::Http1 && dice.percent(10) {
+            pair.ignore_upload_without_notice(&mut dice);
+        }
+        pair
+    }
+
+    /// gunicorn discards an unread body below 64 KiB. After a larger one it closes the connection, whatever the status.
+    fn ignore_upload_without_notice(&mut self, dice: &mut Dice) {
+        self.upload.bytes = dice.pick([64 << 10, 100_000, 700_000]);
+        self.upload.write_rate = None;
+        self.download = Transfer { bytes: 10, ..Transfer::endless() };
+        self.backend.status = dice.pick([200, 202, 302]);
+        self.backend.responds_after_bytes = Some(0);
+        self.backend.ignores_rest = true;
+        self.backend.announces_close = false;
+        self.client.pause = 0;
+        self.client.burst_bytes = 0;
     }
 }
 
@@ -222,6 +241,7 @@ impl Backend {
             closes_after: closes.then(|| dice.pick([0, 30, 300])),
             receive_buffer_bytes: SMALL_BUFFER_BYTES,
             ignores_rest: false,
+            announces_close: true,
         }
     }
 }
