@@ -47,13 +47,15 @@ impl<S: WorkerService> ConnectionContext<S> {
         } else if self.options.client_tls.as_ref().is_some_and(|clients| clients.is_required) {
             return Admission::Ready(Box::new(self.service.unauthenticated(&request, info)));
         }
+        let intake = self.tasks.intake();
         if gate.is_full() {
+            intake.record_overflow(gate.requests_max());
             return Admission::Ready(refuse(&*self.service, &self.counters, &request, info));
         }
-        if self.tasks.intake().try_begin() || self.service.continues_work(&request) {
+        if intake.try_begin() || self.service.continues_work(&request) {
             return Admission::Begun(gate.enter(request, info));
         }
-        let place = self.tasks.intake().wait();
+        let place = if info.http2 { intake.wait_as_stream() } else { intake.wait() };
         let reservation = gate.reserve();
         let gate = gate.clone();
         let service = Rc::clone(&self.service);

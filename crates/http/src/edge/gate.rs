@@ -109,6 +109,10 @@ impl<C: RequestHandler> RequestGate<C> {
         self.inner.open_below.set(0);
     }
 
+    pub(super) fn requests_max(&self) -> usize {
+        self.inner.requests_max
+    }
+
     /// Whether the worker has as many requests as it may have.
     pub(super) fn is_full(&self) -> bool {
         self.inner.requests.get() >= self.inner.requests_max

@@ -27,7 +27,11 @@ pub(super) struct PendingResponse<C: RequestHandler> {
 }
 
 enum ResponseSource<C: RequestHandler> {
-    Waiting(BacklogWait<C>),
+    /// `_count` counts the request among the waiting streams of its connection.
+    Waiting {
+        wait: BacklogWait<C>,
+        _count: Rc<()>,
+    },
     Running(AdmittedRequest<C>),
     /// The response is ready without the service. Taken when it is returned.
     Refused(Option<Box<Response<Body>>>),
@@ -48,6 +52,7 @@ impl<C: RequestHandler> PendingResponse<C> {
         worker: &ConnectionContext<S>,
         clock: &Rc<ConnectionClock>,
         gate: &RequestGate<C>,
+        waiting_streams: &Rc<()>,
     ) -> Self {
         let in_flight_request = InFlightRequest::begin(worker, clock);
         let health = health::health_response(worker, request.uri())
@@ -60,7 +65,9 @@ impl<C: RequestHandler> PendingResponse<C> {
         } else {
             match worker.admit(gate, request, info) {
                 Admission::Begun(admitted) => ResponseSource::Running(admitted),
-                Admission::Waiting(wait) => ResponseSource::Waiting(wait),
+                Admission::Waiting(wait) => {
+                    ResponseSource::Waiting { wait, _count: Rc::clone(waiting_streams) }
+                }
                 Admission::Ready(response) => ResponseSource::Refused(Some(response)),
             }
         };
@@ -89,14 +96,14 @@ impl<C: RequestHandler> Future for PendingResponse<C> {
     type Output = Response<ResponseBody>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        if let ResponseSource::Waiting(wait) = &mut self.source {
+        if let ResponseSource::Waiting { wait, .. } = &mut self.source {
             self.source = match ready!(wait.as_mut().poll(cx)) {
                 Ok(admitted) => ResponseSource::Running(admitted),
                 Err(response) => ResponseSource::Refused(Some(response)),
             };
         }
         let response = match &mut self.source {
-            ResponseSource::Waiting(_) => None,
+            ResponseSource::Waiting { .. } => None,
             ResponseSource::Running(running) => Some(ready!(Pin::new(running).poll(cx))),
             ResponseSource::Refused(response) => response.take().map(|response| *response),
         };

@@ -10,6 +10,7 @@
 mod accept_queues;
 mod patience;
 mod share;
+mod stream_share;
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -26,6 +27,7 @@ use tokio::time::Instant;
 use self::accept_queues::{AcceptQueues, Departure};
 use self::patience::Patience;
 use self::share::Share;
+use self::stream_share::{StreamShare, WaitingStreams};
 use super::tasks::register_waker;
 use crate::clock;
 use crate::counters::WorkerCounters;
@@ -86,6 +88,11 @@ struct Backlog {
     /// The numbers of the requests that the last round has refused.
     refused: Range<u64>,
     patience: Patience,
+    /// The number of streams among `requests`.
+    streams: u32,
+    stream_share: StreamShare,
+    /// Since the last round, a request has found no room in the worker because of the waiting streams.
+    have_streams_overflowed: bool,
     acceptor: Option<Waker>,
     accept_queues: AcceptQueues,
     /// From the first to the last one of the rounds in a row that began with a backlog.
@@ -101,6 +108,7 @@ struct WaitingRequest {
     since: Instant,
     waker: Option<Waker>,
     has_left: bool,
+    is_stream: bool,
 }
 
 /// What becomes of a request that has waited.
@@ -147,10 +155,35 @@ impl Intake {
 
     /// Puts a request at the end of the backlog.
     pub fn wait(self: &Rc<Self>) -> BacklogPlace {
+        self.append(false)
+    }
+
+    /// [`Self::wait`] for a stream: a request that shares its connection with others.
+    pub fn wait_as_stream(self: &Rc<Self>) -> BacklogPlace {
+        self.append(true)
+    }
+
+    /// Records that a request was refused because the worker holds `requests_max` requests.
+    pub fn record_overflow(&self, requests_max: usize) {
+        let backlog = &mut *self.backlog.borrow_mut();
+        // Requests at a slow backend fill a worker, too. Their clients should get their refusals at once.
+        if is_saturated() && backlog.streams as usize > requests_max / 2 {
+            backlog.have_streams_overflowed = true;
+        }
+    }
+
+    /// In a flood, the number of streams that each connection should have in the backlog at most.
+    #[must_use]
+    pub fn waiting_streams_max(&self) -> Option<u32> {
+        self.backlog.borrow().stream_share.streams(clock::now())
+    }
+
+    fn append(self: &Rc<Self>, is_stream: bool) -> BacklogPlace {
         let backlog = &mut *self.backlog.borrow_mut();
         let number = backlog.first_number + backlog.requests.len() as u64;
         let since = clock::now();
-        backlog.requests.push_back(WaitingRequest { since, waker: None, has_left: false });
+        backlog.requests.push_back(WaitingRequest { since, waker: None, has_left: false, is_stream });
+        backlog.streams += u32::from(is_stream);
         self.ask_for_round(backlog);
         BacklogPlace { intake: Rc::clone(self), number, since, has_verdict: false }
     }
@@ -240,11 +273,13 @@ impl Intake {
         let now = clock::now();
         let backlog = &mut *self.backlog.borrow_mut();
         let mut share = share.after_round_of(backlog.cpu_time_of_round(now));
-        if backlog.accept_queues.is_flooded(now) || backlog.patience.do_clients_leave(now) {
+        let wait_max = backlog.patience.wait_max(now);
+        backlog.adapt_stream_share(now);
+        if backlog.is_flooded(now) {
             share = share.in_flood();
         }
         self.count_saturation(backlog, now);
-        backlog.refuse_late_requests(now);
+        backlog.refuse_late_requests(wait_max, now);
         let mut begun = 0;
         while begun < share.requests
             && let Some(request) = backlog.wake_first()
@@ -282,8 +317,26 @@ impl Backlog {
         self.time.as_ref().map_or(Duration::ZERO, |time| used.min(now - time.end))
     }
 
-    fn refuse_late_requests(&mut self, now: Instant) {
-        let wait_max = self.patience.wait_max(now);
+    fn adapt_stream_share(&mut self, now: Instant) {
+        let wait = self.requests.front().map_or(Duration::ZERO, |oldest| now - oldest.since);
+        // Streams must not give way to a flood of other requests, so only their part of the wait counts.
+        let work = wait * self.streams / self.requests.len().max(1) as u32;
+        let waiting = WaitingStreams {
+            count: self.streams,
+            work,
+            have_overflowed: std::mem::take(&mut self.have_streams_overflowed),
+            do_clients_leave: self.patience.do_clients_leave(now),
+        };
+        self.stream_share.record_round(waiting, now);
+    }
+
+    fn is_flooded(&self, now: Instant) -> bool {
+        self.accept_queues.is_flooded(now)
+            || self.patience.do_clients_leave(now)
+            || self.stream_share.streams(now).is_some()
+    }
+
+    fn refuse_late_requests(&mut self, wait_max: Duration, now: Instant) {
         let first_refused = self.first_number;
         while self.requests.front().is_some_and(|request| now > request.since + wait_max) {
             self.wake_first();
@@ -294,6 +347,7 @@ impl Backlog {
     fn wake_first(&mut self) -> Option<WaitingRequest> {
         let mut request = self.requests.pop_front()?;
         self.first_number += 1;
+        self.streams -= u32::from(request.is_stream);
         if let Some(waker) = request.waker.take() {
             waker.wake();
         }

@@ -2,7 +2,7 @@
 //!
 //! [`Http2Connection`] ties the modules together. `wire` owns the socket. `session` is the protocol without a socket,
 //! and `streams` its open streams. `request` reads a head into the same form as an HTTP/1.1 head. `response` is the
-//! task of one request, and `tunnel` a stream that has become a WebSocket.
+//! task of one request, and `tunnel` a stream that has become a WebSocket. `stream_limit` holds back a flood.
 //!
 //! The crate `h2` could do the same. It serves both sides of a connection on any number of threads, which costs some
 //! 20,000 instructions per request. This implementation takes some 9,000.
@@ -10,6 +10,7 @@
 mod request;
 mod response;
 mod session;
+mod stream_limit;
 mod streams;
 mod tunnel;
 mod wire;
@@ -20,7 +21,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use http::{Method, Request};
-use ringway_net::edge::Transport;
+use ringway_net::edge::{Transport, intake};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::connection::{ConnectionContext, GracefulConnection};
@@ -36,6 +37,7 @@ use crate::http1::unparsed_head::MayTunnel;
 use request::Http2RequestHead;
 use response::ResponseTask;
 use session::{Http2Limits, Http2Session, RequestEvent};
+use stream_limit::StreamLimit;
 use streams::StreamId;
 use wire::Http2Wire;
 
@@ -49,6 +51,7 @@ const GOAWAY_CONFIRMATION_TIME: Duration = Duration::from_secs(1);
 pub(super) struct Http2Connection<T: Transport, S, C: RequestHandler> {
     wire: Rc<Http2Wire<T>>,
     keep_alive: KeepAlive,
+    stream_limit: StreamLimit,
     info: ConnectionInfo,
     clock: Rc<ConnectionClock>,
     worker: Rc<ConnectionContext<S>>,
@@ -77,7 +80,16 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> Http2Connection<T, S, C>
             isolates_streams: worker.service.isolates_streams(),
         };
         let wire = Http2Wire::new(stream, first_bytes, limits, Rc::clone(&clock), worker.counters.clone());
-        Self { wire, keep_alive: KeepAlive::new(), info, clock, worker, gate, end: None }
+        Self {
+            wire,
+            keep_alive: KeepAlive::new(),
+            stream_limit: StreamLimit::default(),
+            info,
+            clock,
+            worker,
+            gate,
+            end: None,
+        }
     }
 
     /// Exchanges frames with the client until the connection ends.
@@ -87,7 +99,11 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> Http2Connection<T, S, C>
             tracing::debug!("a client did not respond to a ping");
             return Poll::Ready(ConnectionEnd::Broken);
         }
-        self.wire.begin_turn();
+        let is_late = intake::delays_arrivals();
+        self.wire.begin_turn(is_late);
+        if is_late || self.stream_limit.is_lowered() {
+            self.stream_limit.review(self.worker.tasks.intake(), &self.wire, cx);
+        }
         loop {
             match ready!(self.wire.poll_event(cx, &self.worker.service.wants())) {
                 Ok(event) => self.begin(event),
@@ -103,16 +119,25 @@ impl<T: Transport, S: WorkerService, C: RequestHandler> Http2Connection<T, S, C>
     /// Answers an event of the session in a task of its own.
     fn begin(&self, event: RequestEvent) {
         let (worker, info) = (&self.worker, self.info);
+        let waiting_streams = &self.stream_limit.waiting_streams;
         let (id, head_only, pending_response) = match event {
             RequestEvent::Request(id, head) => {
                 let head_only = head.parts.method == Method::HEAD;
                 let request = self.request(id, head);
-                (id, head_only, PendingResponse::new(request, info, worker, &self.clock, &self.gate))
+                (
+                    id,
+                    head_only,
+                    PendingResponse::new(request, info, worker, &self.clock, &self.gate, waiting_streams),
+                )
             }
             RequestEvent::Connect(id, mut head) => {
                 head.parts.extensions.insert(MayTunnel::Stream);
                 let request = Request::from_parts(head.parts, Body::empty());
-                (id, false, PendingResponse::new(request, info, worker, &self.clock, &self.gate))
+                (
+                    id,
+                    false,
+                    PendingResponse::new(request, info, worker, &self.clock, &self.gate, waiting_streams),
+                )
             }
             RequestEvent::Refused(id, rejection) => {
                 tracing::debug!(reason = %rejection.refusal.reason, rejection.refusal.detail, "a request was refused");

@@ -97,6 +97,8 @@ pub(super) struct Http2Session {
     pub(super) out: OutputBuffer,
     pub(super) streams: StreamTable,
     limits: Http2Limits,
+    /// The limit of streams that the client was told last. Only that of `limits` is enforced.
+    announced_streams_max: u32,
     has_preface: bool,
     shutdown: ShutdownStage,
     has_client_goaway: bool,
@@ -128,6 +130,7 @@ impl Http2Session {
             out: OutputBuffer::take(),
             streams: StreamTable::new(limits.streams_max),
             limits,
+            announced_streams_max: limits.streams_max,
             has_preface: false,
             shutdown: ShutdownStage::No,
             has_client_goaway: false,

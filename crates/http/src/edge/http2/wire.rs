@@ -150,8 +150,8 @@ impl<T: Transport> Http2Wire<T> {
     }
 
     /// Begins a new turn: the session counts rapid resets from 0 again.
-    pub(super) fn begin_turn(&self) {
-        self.state.borrow_mut().session.begin_turn(ringway_net::edge::intake::delays_arrivals());
+    pub(super) fn begin_turn(&self, is_late: bool) {
+        self.state.borrow_mut().session.begin_turn(is_late);
     }
 
     /// [`Http2Session::has_too_many_resets`].

@@ -105,3 +105,38 @@ async fn round_accepts_one_connection_while_many_clients_leave_the_accept_queue(
     }
     assert_eq!(counts, [8, 8, 8, 1]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn overflow_limits_streams_and_connections_only_if_streams_fill_a_saturated_worker() {
+    for (lasted, requests_max, expected) in [
+        (SATURATION_TIME, 1_000, (Some(2), 1)),
+        (SATURATION_TIME, 4_000, (None, 8)),
+        (Duration::ZERO, 1_000, (None, 8)),
+    ] {
+        let intake = new_intake();
+        let _places: Vec<_> = (0..1_000).map(|_| intake.wait_as_stream()).collect();
+        next_round(&intake, RoundEnd::AllDone);
+        tokio::time::advance(lasted).await;
+        next_round(&intake, RoundEnd::AllDone);
+        intake.record_overflow(requests_max);
+        next_round(&intake, RoundEnd::AllDone);
+        assert_eq!(
+            (intake.waiting_streams_max(), accept(&intake, 100)),
+            expected,
+            "{lasted:?} {requests_max}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_are_limited_when_many_clients_have_left_unless_the_flood_is_of_other_requests() {
+    for (streams, expected) in [(1_000, Some(2)), (100, None)] {
+        let intake = new_intake();
+        let wait = |at| if at < streams { intake.wait_as_stream() } else { intake.wait() };
+        let mut places: Vec<_> = (0..1_000).map(wait).collect();
+        tokio::time::advance(Duration::from_secs(2)).await;
+        places.drain(..20);
+        next_round(&intake, RoundEnd::AllDone);
+        assert_eq!(intake.waiting_streams_max(), expected, "{streams} streams");
+    }
+}

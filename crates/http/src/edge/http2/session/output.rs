@@ -13,7 +13,7 @@ use super::{
 use crate::body::client::RequestEnded;
 use crate::edge::http2::streams::{Http2Stream, StreamId};
 use crate::http1::output_buffer::OutputBuffer;
-use crate::http2::frame::{Http2ErrorCode, PAYLOAD_BYTES_MAX, flag, kind};
+use crate::http2::frame::{Http2ErrorCode, PAYLOAD_BYTES_MAX, flag, kind, setting};
 use crate::http2::hpack;
 
 /// Maximum number of streams that this side resets because of a client's errors. One more ends the connection
@@ -43,6 +43,27 @@ impl Http2Session {
     /// Sends a PING to check whether the client is alive.
     pub(in crate::edge::http2) fn put_ping(&mut self) {
         self.out.put_frame(kind::PING, 0, 0, &KEEP_ALIVE_PING);
+    }
+
+    /// Asks the client to keep at most `share` streams in the worker's backlog, where it has `waiting` ones. Streams that
+    /// have begun come on top, so that long calls and slow backends keep no request out.
+    pub(in crate::edge::http2) fn lower_stream_limit(&mut self, waiting: usize, share: u32) {
+        let begun = self.streams.len().saturating_sub(waiting) as u32;
+        self.announce_stream_limit(self.limits.streams_max.min(begun + share));
+    }
+
+    pub(in crate::edge::http2) fn restore_stream_limit(&mut self) {
+        self.announce_stream_limit(self.limits.streams_max);
+    }
+
+    fn announce_stream_limit(&mut self, streams_max: u32) {
+        if streams_max == self.announced_streams_max {
+            return;
+        }
+        self.announced_streams_max = streams_max;
+        let payload =
+            [&setting::MAX_CONCURRENT_STREAMS.to_be_bytes()[..], &streams_max.to_be_bytes()].concat();
+        self.out.put_frame(kind::SETTINGS, 0, 0, &payload);
     }
 
     /// Begins a graceful shutdown. Requests that the client sends before it sees the GOAWAY are still answered (§6.8).

@@ -691,3 +691,28 @@ fn unread_uploads_of_isolated_streams_share_one_bound_and_free_it_when_they_end(
         ids.for_each(|id| talk.session.put_reset(id, Http2ErrorCode::Cancel));
     }
 }
+
+fn stream_limit(streams: u8) -> (u8, u8, StreamId, Vec<u8>) {
+    (kind::SETTINGS, 0, 0, vec![0, 3, 0, 0, 0, streams])
+}
+
+#[test]
+fn lowered_stream_limit_leaves_room_beside_begun_streams_and_is_sent_only_on_a_change() {
+    let mut talk = Talk::after_prefaces();
+    talk.say(&[get(1), get(3)].concat()).unwrap();
+    for (waiting, share, expected) in [(2, 1, Some(1)), (2, 1, None), (1, 1, Some(2)), (0, 9, Some(3))] {
+        talk.session.lower_stream_limit(waiting, share);
+        assert_eq!(talk.sent_frames(), Vec::from_iter(expected.map(stream_limit)), "{waiting} {share}");
+    }
+    talk.session.lower_stream_limit(2, 1);
+    talk.session.restore_stream_limit();
+    assert_eq!(talk.sent_frames(), [stream_limit(1), stream_limit(3)]);
+}
+
+#[test]
+fn streams_that_cross_a_lowered_limit_are_accepted() {
+    let mut talk = Talk::after_prefaces();
+    talk.session.lower_stream_limit(0, 1);
+    assert_eq!(talk.say(&[get(1), get(3), get(5), get(7)].concat()).unwrap().len(), 3);
+    assert_eq!(talk.sent_frames(), [stream_limit(1), reset(7, Http2ErrorCode::RefusedStream)]);
+}
