@@ -35,7 +35,12 @@ impl Subscriber for Lines {
             "message" => write!(line, "{value:?}").unwrap(),
             name => write!(line, " {name}={value:?}").unwrap(),
         });
-        RECEIVER.with_borrow(|receiver| receiver.as_ref().unwrap()(line.replace('"', "")));
+        // The subscriber serves all tests of the process, and the differential runs have no receiver.
+        RECEIVER.with_borrow(|receiver| {
+            if let Some(receiver) = receiver {
+                receiver(line.replace('"', ""));
+            }
+        });
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {
