@@ -52,6 +52,25 @@ impl End {
         Self::new(listener.accept().unwrap().0)
     }
 
+    /// Takes the connection to the backend on which the next request arrives: an idle one, or a new one.
+    fn with_next_request(listener: &TcpListener, idle: &mut Vec<Self>) -> Self {
+        listener.set_nonblocking(true).unwrap();
+        loop {
+            idle.extend(listener.accept().ok().map(|(stream, _)| Self::new(stream)));
+            if let Some(at) = idle.iter().position(Self::has_input) {
+                return idle.swap_remove(at);
+            }
+            thread::yield_now();
+        }
+    }
+
+    fn has_input(&self) -> bool {
+        self.socket().set_nonblocking(true).unwrap();
+        let peeked = self.socket().peek(&mut [0]);
+        self.socket().set_nonblocking(false).unwrap();
+        peeked.is_ok_and(|bytes| bytes > 0)
+    }
+
     fn socket(&self) -> &TcpStream {
         self.0.get_ref()
     }
@@ -195,15 +214,18 @@ fn generated_pipelined_bodies_arrive_unchanged_and_are_counted() {
         let socket = client.socket().try_clone().unwrap();
         let pipeline = requests.iter().map(|(_, bytes)| &bytes[..]).collect::<Vec<_>>().concat();
         thread::spawn(move || send_in_pieces(&socket, &pipeline, &mut Rng::new(3)));
-        // One connection to the backend carries all requests.
-        let mut backend = End::backend(&bench.listener);
+        let mut idle = Vec::new();
         for (at, ((upload, _), (download, bytes))) in requests.iter().zip(&responses).enumerate() {
+            let mut backend = End::with_next_request(&bench.listener, &mut idle);
             assert!(backend.receive().as_deref() == Ok(upload), "request {at}");
             thread::scope(|scope| {
                 scope.spawn(|| send_in_pieces(backend.socket(), bytes, &mut rng));
                 assert!(client.receive().as_deref() == Ok(download), "response {at}");
             });
+            idle.push(backend);
         }
+        // After a large upload, a request that cannot be sent again takes another connection.
+        assert!(idle.len() <= if is_upload { 32 } else { 1 }, "{} connections", idle.len());
         assert_eq!(bench.metric(SPLICED) > 0, cfg!(target_os = "linux"), "upload: {is_upload}");
         let received: usize = responses.iter().map(|(_, bytes)| bytes.len()).sum();
         assert_eq!(bench.metric("ringway_upstream_received_bytes_total"), received);
