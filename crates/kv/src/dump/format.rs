@@ -1,7 +1,7 @@
 //! The lines that begin and end a dump. docs/internals/storage.md describes the whole format.
 //!
 //! Programs of earlier versions must restore these dumps. They ignore unknown fields, and take each line without a key
-//! for the beginning of a partition. So the last lines name [`NO_PARTITION`] with no keys.
+//! for the beginning of a partition. So the last lines name `NO_PARTITION` with no keys.
 
 use std::path::Path;
 
