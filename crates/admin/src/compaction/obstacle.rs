@@ -31,6 +31,8 @@ pub(super) enum Obstacle {
     TooFewCopies,
     /// A node takes no entries, for this reason.
     Unavailable { node: String, why: String },
+    /// The disk of another node is full.
+    Full(String),
     /// A node has sent no report.
     NoReport(String),
     /// A node compacts, or is about to.
@@ -79,7 +81,8 @@ pub(super) fn find_obstacle(step: Step, me: &str, map: &MapView, reports: &NodeR
 fn unavailable(node: &NodeView) -> Option<Obstacle> {
     let why = match node.impaired.as_deref().and_then(Impairment::named) {
         _ if node.health != "alive" => format!("it is {}", node.health),
-        Some(fault @ (Impairment::DiskFull | Impairment::StoreFails)) => fault.words().0.to_owned(),
+        Some(Impairment::DiskFull) => return Some(Obstacle::Full(node.id.clone())),
+        Some(fault @ Impairment::StoreFails) => fault.words().0.to_owned(),
         _ => return None,
     };
     Some(Obstacle::Unavailable { node: node.id.clone(), why })
@@ -102,7 +105,7 @@ fn led_partitions(report: &HereView) -> u64 {
 impl Obstacle {
     /// Whether the obstacle usually ends by itself.
     pub(super) fn may_pass(&self) -> bool {
-        !matches!(self, Self::TooFewCopies | Self::Unavailable { .. })
+        !matches!(self, Self::TooFewCopies | Self::Unavailable { .. } | Self::Full(_))
     }
 
     /// What the operator can do.
@@ -110,6 +113,9 @@ impl Obstacle {
         match self {
             Self::TooFewCopies => {
                 "compact with --force at a quiet time; requests then wait, and may time out"
+            }
+            Self::Full(_) => {
+                "compact that node first; if several disks are full, add --force: requests then wait, and may time out"
             }
             Self::Compacting(_) => "wait for the end of that compaction",
             Self::Unavailable { .. }
@@ -133,6 +139,7 @@ impl fmt::Display for Obstacle {
                 )
             }
             Self::Unavailable { node, why } => write!(f, "{node} cannot complete a quorum, because {why}"),
+            Self::Full(node) => write!(f, "{node} cannot complete a quorum, because its disk is full"),
             Self::NoReport(node) => write!(f, "the admin listener of {node} does not respond"),
             Self::Compacting(node) => write!(f, "{node} compacts its database already"),
             Self::Lagging(node) => write!(f, "{node} lacks the latest writes"),

@@ -5,6 +5,7 @@ use ringway_reason::failure::Failure;
 use ringway_reason::finding::{Code, Finding, Subject};
 
 use super::NodeFacts;
+use super::disk_space::{MAKE_SPACE, low_disks};
 use crate::api::{BackendsView, ClaimsView, HeldBackView, MapView, MembersView, NodeView, ServiceView};
 use crate::reports::NodeReports;
 use crate::text;
@@ -169,8 +170,6 @@ fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Fi
     }
 }
 
-const MAKE_SPACE: &str = "free space on it, delete values, or start more nodes";
-
 /// A node with a fault of its disk, its process or its network. Other owners lead its partitions.
 fn impaired_node(node: &NodeView) -> Option<Finding> {
     let (id, subject) = (&node.id, of_node(&node.id));
@@ -236,24 +235,6 @@ pub(super) fn report_findings(nodes: &NodeFacts<'_>, map: &MapView) -> Vec<Findi
     findings.extend(low_disks(reports, map));
     findings.extend(wrong_clocks(fetched_by, reports));
     findings
-}
-
-/// One warning for each node whose disk is nearly full. A full disk has a finding of its own.
-fn low_disks(reports: &NodeReports, map: &MapView) -> Vec<Finding> {
-    let warning = |node: &NodeView| {
-        let disk = reports.by_node.get(&node.id)?.disk?;
-        if !disk.low || node.impaired.as_deref() == Some(Impairment::DiskFull.as_str()) {
-            return None;
-        }
-        let fault = format!(
-            "the disk of {} is nearly full: it has room for {} beside its database of {}",
-            node.id,
-            text::bytes(disk.spare_bytes),
-            text::bytes(disk.database_bytes)
-        );
-        Some(Finding::warning(Code::DiskLow, of_node(&node.id), fault, MAKE_SPACE))
-    };
-    map.nodes.iter().filter_map(warning).collect()
 }
 
 /// The problems of partitions that cannot be served or lack copies, according to their claims.

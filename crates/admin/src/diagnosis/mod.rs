@@ -17,6 +17,7 @@
 mod causes;
 mod cluster;
 pub(crate) mod cpu_shortage;
+mod disk_space;
 pub(crate) mod latency;
 mod process;
 pub(crate) mod requests;
@@ -96,6 +97,7 @@ pub fn diagnose(facts: Facts<'_>) -> Diagnosis {
     }
     findings.sort_by_key(Finding::is_warning);
     if let Some(nodes) = &nodes {
+        disk_space::advise_compaction(&mut findings, nodes.reports, map);
         cpu_shortage::explain(&mut findings, nodes, map);
     }
     Diagnosis { findings, own }
