@@ -189,7 +189,7 @@ fn unknown(problem: &str) -> Result<()> {
          overload [WORKLOAD]  a storage cluster under an audit, and a limited proxy beside its peers, in overload; needs root\n  \
          failover [PROGRAM]  a crash among nodes with 0.1 to 0.5 of a core each, and what a node needs; needs root\n  \
          compaction   fills, deletes and moves on small disks, by {SPACE_SEEDS} seeds; compacts 1 GB under load\n  \
-         write-costs [PROGRAM]  CPU time and disk bytes of a write, beside etcd\n  \
+         write-costs [PROGRAM]  CPU time and disk bytes of a write, beside etcd; needs 30 GB of disk\n  \
          overload-seeds  {CLUSTERS} simulated clusters in overload\n  \
          little-cpu   {CLUSTERS} simulated recoveries of clusters with many partitions and little CPU time\n  \
          mutants      removes each rule of the ownership protocol and of the Redis front in turn; a check must notice\n  \

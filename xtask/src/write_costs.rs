@@ -12,17 +12,29 @@ use crate::processes::{LoggedProcess, metrics, new_dir, sum_of};
 use crate::{builds, debian_unstable, peers, run};
 
 const MEMBERS: usize = 3;
-/// The number of keys, and the bytes of each value. 300,000 values of 100 kB exceed the largest database of etcd.
-const DATA_SETS: [(u64, u64); 3] = [(30_000, 1_024), (300_000, 1_024), (30_000, 100_000)];
+/// 300,000 values of 100 kB exceed the largest database of etcd.
+const DATA_SETS: [DataSet; 3] = [
+    DataSet { keys: 30_000, bytes: 1_024, seconds: 24 },
+    DataSet { keys: 300_000, bytes: 1_024, seconds: 24 },
+    DataSet { keys: 30_000, bytes: 100_000, seconds: 4 },
+];
 const WRITERS: [u32; 3] = [64, 8, 1];
 /// Writers of the first value of each key.
 const FILL_WRITERS: u32 = 64;
-/// The duration of a row. It spans two flushes of a node that has few writes.
-const SECONDS: u32 = 24;
 const ETCD_CLIENT_PORT: u16 = 7105;
 const ETCD_PEER_PORT: u16 = 7106;
 /// The unit of CPU time in `/proc`.
 const TICKS_PER_SECOND: f64 = 100.0;
+
+#[derive(Clone, Copy)]
+struct DataSet {
+    keys: u64,
+    /// Of each value.
+    bytes: u64,
+    /// The duration of a row. It spans at least two flushes of a node. etcd keeps every version, so a long row of large
+    /// values would fill the disk.
+    seconds: u32,
+}
 
 /// A running store. Dropping this kills its processes.
 struct Store {
@@ -54,9 +66,10 @@ pub(crate) fn run(other: Option<&str>) -> Result<()> {
         "| keys × bytes | writers | writes/s: ringway; etcd | CPU ms: nodes; etcd | ratio | proxy | \
          kB on each disk: ringway; etcd | ratio |\n|---|---|---|---|---|---|---|---|"
     );
-    for (keys, bytes) in DATA_SETS {
-        let ours = measure(&start_ringway(&new_dir("write-costs")?, &program)?, &loader, keys, bytes)?;
-        let theirs = measure(&start_etcd(&new_dir("write-costs")?, &etcd)?, &loader, keys, bytes)?;
+    for data in DATA_SETS {
+        let DataSet { keys, bytes, .. } = data;
+        let ours = measure(&start_ringway(&new_dir("write-costs")?, &program)?, &loader, data)?;
+        let theirs = measure(&start_etcd(&new_dir("write-costs")?, &etcd)?, &loader, data)?;
         for ((writers, ours), theirs) in WRITERS.iter().zip(ours).zip(theirs) {
             let rates = format!("{:.0}; {:.0}", ours.writes_per_second, theirs.writes_per_second);
             let cpu =
@@ -117,7 +130,8 @@ fn etcd_leader() -> Option<usize> {
 }
 
 /// Writes every key once, and then overwrites keys with each number of writers.
-fn measure(store: &Store, loader: &Path, keys: u64, bytes: u64) -> Result<Vec<Cost>> {
+fn measure(store: &Store, loader: &Path, data: DataSet) -> Result<Vec<Cost>> {
+    let DataSet { keys, bytes, seconds } = data;
     let write = |writers: u32, first: u64, extent: String| -> Result<u64> {
         let Store { kind, target, .. } = store;
         let words = format!(
@@ -131,15 +145,15 @@ fn measure(store: &Store, loader: &Path, keys: u64, bytes: u64) -> Result<Vec<Co
     let mut costs = Vec::new();
     for writers in WRITERS {
         // The work that the last row has left must not count for this one.
-        written += write(writers, written, format!("--seconds {}", SECONDS / 2))?;
+        written += write(writers, written, format!("--seconds {}", seconds / 2))?;
         let cpu_before = cpu_ms(&store.members)?;
         let proxy_cpu_before = cpu_ms(store.proxy.as_slice())?;
         let bytes_before = written_bytes(&store.members)?;
-        let count = write(writers, written, format!("--seconds {SECONDS}"))?;
+        let count = write(writers, written, format!("--seconds {seconds}"))?;
         written += count;
         let writes = count as f64;
         costs.push(Cost {
-            writes_per_second: writes / f64::from(SECONDS),
+            writes_per_second: writes / f64::from(seconds),
             cpu_ms: (cpu_ms(&store.members)? - cpu_before) / writes,
             proxy_cpu_ms: (cpu_ms(store.proxy.as_slice())? - proxy_cpu_before) / writes,
             kilobytes: (written_bytes(&store.members)? - bytes_before) / writes / MEMBERS as f64 / 1_000.0,
