@@ -92,9 +92,11 @@ impl DiskFile {
         let (range, bytes) = &mut *unwritten;
         let joined = range.start.min(offset)..range.end.max(offset + len);
         if *bytes > 0 && joined.end - joined.start <= WRITEBACK_RANGE_MAX {
-            (*range, *bytes) = (joined, *bytes + len);
+            *range = joined;
+            *bytes += len;
         } else {
-            (*range, *bytes) = (offset..offset + len, len);
+            *range = offset..offset + len;
+            *bytes = len;
         }
         if *bytes < EARLY_WRITEBACK_BYTES {
             return;
