@@ -64,7 +64,7 @@ fn install_unpacked(name: &str, version: &[&str]) -> Result<()> {
 }
 
 /// The shared libraries among what `apt-cache depends` lists.
-fn libraries(depends: &str) -> Vec<&str> {
+pub(crate) fn libraries(depends: &str) -> Vec<&str> {
     let depends = depends.lines().filter_map(|line| line.trim().strip_prefix("Depends: "));
     depends.filter(|name| name.starts_with("lib") || name.starts_with("zlib")).collect()
 }

@@ -20,7 +20,7 @@ static_resources:
                     - name: all
                       domains: ["*"]
                       routes:
-                        - match: { prefix: "/" }
+                        {{OTHER_ROUTES}}- match: { prefix: "/kv/" }
                           route:
                             cluster: nodes
                             timeout: 30s

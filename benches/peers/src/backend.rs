@@ -1,7 +1,7 @@
-//! The server behind the proxies. It answers with bodies of known length, as cheaply as a process can.
+//! The server behind the proxies. It responds with prepared bytes, as cheaply as a process can.
 //!
-//! It keeps every connection open, and understands only `/kv/` with a key: `GET`, `PUT` and WebSockets. The key's
-//! first letter selects the answer ([`Kind`]).
+//! It understands only `/kv/` with a key: `GET`, `PUT` and WebSockets. The key's first letter selects the response
+//! ([`Kind`]).
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,7 +14,7 @@ use anyhow::{Context, Result};
 use rustls::ServerConfig;
 
 use crate::arguments::Arguments;
-use crate::http::{self, BLOB, Kind, SMALL};
+use crate::http::{self, BLOB, Kind, LARGE, SMALL};
 use crate::poll::{self, Poll, Slab};
 use crate::stream::{self, Stream};
 use crate::websocket;
@@ -25,6 +25,8 @@ pub(crate) const WAIT: Duration = Duration::from_secs(8);
 const CHUNK: usize = 256 << 10;
 /// Tokens from this one on belong to listeners.
 const LISTENERS: usize = usize::MAX >> 1;
+/// The first lines of every response.
+const HEAD_START: &str = "HTTP/1.1 200 OK\r\nContent-Type: application/octet-stream\r\n";
 
 struct Connection {
     stream: Stream,
@@ -68,6 +70,8 @@ struct Backend {
     large: Vec<u8>,
     object: Vec<u8>,
     blob: Vec<u8>,
+    chunked: Vec<u8>,
+    closing: Vec<u8>,
     small_message: Vec<u8>,
     large_message: Vec<u8>,
 }
@@ -96,6 +100,8 @@ pub(crate) fn run(words: &[&str]) -> Result<()> {
         large: answer(Kind::Large),
         object: answer(Kind::Object),
         blob: answer(Kind::Blob),
+        chunked: chunked_response(),
+        closing: answer(Kind::Closing),
         small_message: websocket::answer(Kind::Small),
         large_message: websocket::answer(Kind::Large),
     };
@@ -110,12 +116,17 @@ pub(crate) fn run(words: &[&str]) -> Result<()> {
 
 fn answer(kind: Kind) -> Vec<u8> {
     let length = kind.body_bytes();
-    let head = format!(
-        "HTTP/1.1 200 OK\r\nContent-Type: application/octet-stream\r\nContent-Length: {length}\r\n\r\n"
-    );
+    let close = if kind == Kind::Closing { "Connection: close\r\n" } else { "" };
+    let head = format!("{HEAD_START}Content-Length: {length}\r\n{close}\r\n");
     let mut bytes = head.into_bytes();
     bytes.resize(bytes.len() + length, b'x');
     bytes
+}
+
+fn chunked_response() -> Vec<u8> {
+    let chunk = format!("{LARGE:x}\r\n{}\r\n", "x".repeat(LARGE));
+    let chunks = chunk.repeat(BLOB / LARGE);
+    format!("{HEAD_START}Transfer-Encoding: chunked\r\n\r\n{chunks}0\r\n\r\n").into_bytes()
 }
 
 impl Connection {
@@ -204,6 +215,13 @@ impl Backend {
                 Received::Request(Kind::Large) => send(&self.poll, connection, token, &self.large),
                 Received::Request(Kind::Object) => send(&self.poll, connection, token, &self.object),
                 Received::Request(Kind::Blob) => send(&self.poll, connection, token, &self.blob),
+                Received::Request(Kind::Chunked) => send(&self.poll, connection, token, &self.chunked),
+                Received::Request(Kind::Closing) => {
+                    // The connection ends in any case. The load notices a response that is not whole.
+                    let _ = send(&self.poll, connection, token, &self.closing);
+                    self.answered += 1;
+                    return false;
+                }
                 Received::Request(Kind::Upload) => {
                     connection.upload_left = BLOB;
                     continue;

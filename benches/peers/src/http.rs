@@ -1,4 +1,6 @@
-//! The part of HTTP/1.1 that these programs need: messages without a body, or with a `Content-Length`.
+//! The part of HTTP/1.1 that these programs need: message heads, and the end of a chunked body.
+
+use anyhow::{Context, Result, ensure};
 
 /// The answers of a backend. The first letter of the requested key selects one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -11,6 +13,10 @@ pub(crate) enum Kind {
     Object,
     /// [`BLOB`] bytes, at once.
     Blob,
+    /// [`BLOB`] bytes, in chunks of [`LARGE`] bytes.
+    Chunked,
+    /// [`SMALL`] bytes. Then the backend closes the connection.
+    Closing,
     /// [`SMALL`] bytes, after a request body of [`BLOB`] bytes.
     Upload,
     /// [`SMALL`] bytes, after a delay.
@@ -36,6 +42,8 @@ impl Kind {
             Self::Large => 'b',
             Self::Object => 'c',
             Self::Blob => 'd',
+            Self::Chunked => 'e',
+            Self::Closing => 'f',
             Self::Upload => 'u',
             Self::Waits => 'w',
             Self::Count => 'n',
@@ -45,10 +53,10 @@ impl Kind {
     /// Bytes of the answer's body.
     pub(crate) fn body_bytes(self) -> usize {
         match self {
-            Self::Small | Self::Upload | Self::Waits | Self::Count => SMALL,
+            Self::Small | Self::Closing | Self::Upload | Self::Waits | Self::Count => SMALL,
             Self::Large => LARGE,
             Self::Object => OBJECT,
-            Self::Blob => BLOB,
+            Self::Blob | Self::Chunked => BLOB,
         }
     }
 
@@ -62,6 +70,8 @@ impl Kind {
             b'b' => Some(Self::Large),
             b'c' => Some(Self::Object),
             b'd' => Some(Self::Blob),
+            b'e' => Some(Self::Chunked),
+            b'f' => Some(Self::Closing),
             b'w' => Some(Self::Waits),
             b'n' => Some(Self::Count),
             _ => None,
@@ -103,9 +113,65 @@ pub(crate) fn content_length(head: &[u8]) -> Option<usize> {
     })
 }
 
+/// Whether a head announces a chunked body.
+pub(crate) fn is_chunked(head: &[u8]) -> bool {
+    let mut lines = head.split(|byte| *byte == b'\n');
+    lines.any(|line| line.trim_ascii().eq_ignore_ascii_case(b"transfer-encoding: chunked"))
+}
+
+/// Finds the end of a chunked body without extensions and trailers.
+#[derive(Default)]
+pub(crate) struct Chunks {
+    /// The beginning of the line with the next chunk's size.
+    size_line: Vec<u8>,
+    /// Missing bytes of the current chunk, with its line end.
+    left: usize,
+    is_last: bool,
+    body_bytes: usize,
+}
+
+impl Chunks {
+    /// Takes the next bytes. Returns the body's length if the body ends with them.
+    pub(crate) fn take(&mut self, mut bytes: &[u8]) -> Result<Option<usize>> {
+        loop {
+            let skipped = self.left.min(bytes.len());
+            self.left -= skipped;
+            bytes = &bytes[skipped..];
+            if self.is_last && self.left == 0 {
+                ensure!(bytes.is_empty(), "bytes follow the last chunk");
+                return Ok(Some(self.body_bytes));
+            }
+            let Some(end) = bytes.iter().position(|byte| *byte == b'\n') else {
+                self.size_line.extend_from_slice(bytes);
+                return Ok(None);
+            };
+            self.size_line.extend_from_slice(&bytes[..end]);
+            bytes = &bytes[end + 1..];
+            let digits = std::str::from_utf8(self.size_line.trim_ascii())?;
+            let size = usize::from_str_radix(digits, 16).context("the size of a chunk")?;
+            self.size_line.clear();
+            self.body_bytes += size;
+            self.is_last = size == 0;
+            self.left = size + "\r\n".len();
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn chunked_body_ends_at_its_last_byte_however_it_is_split() {
+        let body = b"3\r\na\nc\r\n10\r\n0123456789abcdef\r\n0\r\n\r\n";
+        for split in 0..body.len() {
+            let mut chunks = Chunks::default();
+            assert_eq!(chunks.take(&body[..split]).unwrap(), None, "after {split} bytes");
+            assert_eq!(chunks.take(&body[split..]).unwrap(), Some(19), "split at {split}");
+        }
+        assert!(Chunks::default().take(b"0\r\n\r\nx").is_err());
+        assert!(Chunks::default().take(b"size\r\n").is_err());
+    }
 
     #[test]
     fn http_head_length_includes_the_empty_line_at_its_end() {
@@ -132,7 +198,8 @@ mod tests {
 
     #[test]
     fn first_letter_of_the_key_selects_the_size_or_delay_of_the_benchmark_response() {
-        for kind in [Kind::Small, Kind::Large, Kind::Object, Kind::Blob, Kind::Waits, Kind::Count] {
+        let sizes = [Kind::Small, Kind::Large, Kind::Object, Kind::Blob];
+        for kind in sizes.into_iter().chain([Kind::Chunked, Kind::Closing, Kind::Waits, Kind::Count]) {
             let request = format!("GET /kv/{}-1 HTTP/1.1\r\n\r\n", kind.letter());
             assert_eq!(Kind::of_request(request.as_bytes()), Some(kind));
         }

@@ -26,8 +26,9 @@ bench-peer floor --listen A --backends A,B,C  forwards requests and does nothing
 bench-peer redis-floor --listen A --backends A,B,C  the same for Redis
 bench-peer grpc-backend --listen A,B,C  returns each gRPC message
 bench-peer load calls|streams|quiet --target A --seconds S --connections N
-bench-peer load closed|rate|messages|commands|handshakes|connections|uploads|hold --target A --seconds S
+bench-peer load closed|rate|bursts|messages|commands|handshakes|connections|uploads|hold --target A --seconds S
                 [--connections N] [--rate R] [--body BYTES] [--pipeline N] [--certificate FILE]
+                [--request plain|escapes|browser] [--response chunked|closing]
 bench-peer writes --store ringway|etcd --target A --connections N --keys N --body BYTES --first N
                 --count N|--seconds S  stores values";
 

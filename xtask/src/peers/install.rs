@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 
 use super::peer::Peer;
-use super::row::Row;
+use super::row::{Load, Row};
 use super::variant::Variant;
+use crate::debian_unstable::{self, Suite};
 use crate::profiles::{RELEASE, SHIPPED};
 use crate::run::{self, root, target_dir};
 use crate::shipped;
@@ -19,6 +20,8 @@ use crate::{proxies, redis, tools};
 pub(super) struct Programs {
     /// The program of each peer that is a build of ringway.
     pub(super) builds: BTreeMap<Peer, PathBuf>,
+    /// The words that start the current HAProxy and nginx.
+    pub(super) servers: BTreeMap<Peer, Vec<String>>,
     pub(super) bench_peer: PathBuf,
     pub(super) pingora: PathBuf,
     /// The version of each program, in the program's own words.
@@ -30,9 +33,9 @@ pub(super) struct Programs {
 /// *Cost*: the shipped builds of ringway and Pingora take minutes the first time.
 /// Fails if a program cannot be installed. The error says how to continue without it.
 pub(super) fn all(peers: &[Peer], rows: &[Row], before: Option<&Path>) -> Result<Programs> {
-    let wants = |row: Row| rows.contains(&row);
+    let has_http2 = rows.iter().any(|row| matches!(row.load(), Load::Http2(_)));
     tools::install_missing(&[("openssl", &["version"], &["openssl"]), tools::C_COMPILER])?;
-    if wants(Row::Http2) {
+    if has_http2 {
         tools::install_missing(&[("h2load", &["--version"], &["nghttp2-client"])])?;
     }
     let has_redis = rows.iter().any(|row| row.variant() == Variant::Redis);
@@ -53,20 +56,19 @@ pub(super) fn all(peers: &[Peer], rows: &[Row], before: Option<&Path>) -> Result
         let first = output.lines().next().unwrap_or_default().trim().to_owned();
         versions.insert(name.to_owned(), first);
     };
-    if wants(Row::Http2) {
+    if has_http2 {
         note("h2load", run::capture("h2load", &["--version"])?);
     }
     if has_redis {
         note("redis", run::capture("redis-cli", &["--version"])?.replace("redis-cli", "Redis"));
     }
+    let mut servers = BTreeMap::new();
     for peer in peers {
         let name = peer.name();
-        install(*peer)
+        install(*peer, &mut servers)
             .with_context(|| format!("installing {name}; to go on without it, name the others: --peers"))?;
         match peer {
-            Peer::HaProxy => note(name, run::capture("haproxy", &["-v"])?),
-            // nginx prints its version on stderr.
-            Peer::Nginx => note(name, run::capture("sh", &["-c", "nginx -v 2>&1"])?),
+            Peer::HaProxy | Peer::Nginx => note(name, server_version(&servers[peer])?),
             Peer::Envoy => {
                 // The line begins with the path by which Envoy was started.
                 let line = run::capture("envoy", &["--version"])?;
@@ -85,6 +87,7 @@ pub(super) fn all(peers: &[Peer], rows: &[Row], before: Option<&Path>) -> Result
     note("rustc", run::capture("rustc", &["--version"])?);
     Ok(Programs {
         builds,
+        servers,
         bench_peer: bench_peer()?,
         pingora: pingora_target().join("release/bench-pingora"),
         versions,
@@ -98,10 +101,14 @@ pub(crate) fn bench_peer() -> Result<PathBuf> {
     Ok(build.join("release/bench-peer"))
 }
 
-fn install(peer: Peer) -> Result<()> {
+fn install(peer: Peer, servers: &mut BTreeMap<Peer, Vec<String>>) -> Result<()> {
     match peer {
-        Peer::HaProxy => proxies::haproxy(),
-        Peer::Nginx => proxies::nginx(),
+        Peer::HaProxy | Peer::Nginx => {
+            // Debian has the newest branch of HAProxy only in `experimental`.
+            let suite = if peer == Peer::HaProxy { Suite::Experimental } else { Suite::Sid };
+            servers.insert(peer, debian_unstable::server(peer.name(), suite)?);
+            Ok(())
+        }
         Peer::Envoy => proxies::envoy(),
         Peer::Twemproxy => proxies::twemproxy(),
         Peer::Pingora => build_separately("benches/peers/pingora/Cargo.toml", &pingora_target()),
@@ -110,6 +117,13 @@ fn install(peer: Peer) -> Result<()> {
         Peer::Ringway => shipped::rebuild().map(drop),
         Peer::Floor | Peer::Before => Ok(()),
     }
+}
+
+/// The output of a server's `-v`. nginx prints it on stderr.
+fn server_version(start: &[String]) -> Result<String> {
+    let mut words = vec!["-c", "\"$@\" -v 2>&1", "sh"];
+    words.extend(start.iter().map(String::as_str));
+    run::capture("sh", &words)
 }
 
 /// Builds the program with a layer. It takes the versions of its packages from the workspace's lock file.

@@ -5,18 +5,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 
 use super::peer::{BenchSetup, Proxy};
-use super::process::{InteractiveProcess, Machine, now, sleep};
+use super::process::{InteractiveProcess, now, sleep};
 use super::row::{Load, Row};
 use super::variant::Variant;
-
-/// Requests that `h2load` sends for each second of a run. It gets a number of requests and not a time, so that it waits
-/// for every answer.
-const HTTP2_REQUESTS_PER_SECOND: f64 = 30_000.0;
-/// Number of connections of the HTTP/2 row, and number of streams on each of them.
-const HTTP2_CONNECTIONS: u32 = 8;
-const HTTP2_STREAMS: u32 = 32;
-/// Bytes of a small answer's body.
-const SMALL: u64 = 128;
 
 /// The result of a run.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -49,7 +40,7 @@ pub(super) fn run(setup: &BenchSetup<'_>, proxy: &Proxy, row: Row, seconds: f64)
         Load::BenchPeer { .. } | Load::Commands { .. } | Load::Grpc { .. } => {
             run_bench_peer(setup, proxy, row, seconds)
         }
-        Load::Http2 => http2(setup.machine, proxy, seconds),
+        Load::Http2(load) => load.run(setup.machine, proxy, seconds),
         Load::Checks | Load::NotInRounds => bail!("{} has another load", row.name()),
     }
 }
@@ -62,28 +53,29 @@ fn bench_peer_command(
     variant: Variant,
     seconds: f64,
 ) -> Result<Vec<String>> {
-    let (kind, connections, more) = match load {
-        Load::BenchPeer { kind, connections, body, rate } => {
-            (kind, connections, [("body", Some(body)), ("rate", rate.map(|rate| rate as usize))].to_vec())
+    let mut options = vec![("target", target.to_string()), ("seconds", seconds.to_string())];
+    let (kind, connections) = match load {
+        Load::BenchPeer { kind, connections, body, option } => {
+            options.push(("body", body.to_string()));
+            options.extend(option.map(|(name, value)| (name, value.to_owned())));
+            (kind, connections)
         }
-        Load::Commands { clients, pipeline } => ("commands", clients, vec![("pipeline", Some(pipeline))]),
-        Load::Grpc { kind, connections } => (kind, connections, Vec::new()),
+        Load::Commands { clients, pipeline } => {
+            options.push(("pipeline", pipeline.to_string()));
+            ("commands", clients)
+        }
+        Load::Grpc { kind, connections } => (kind, connections),
         _ => bail!("not a load of bench-peer"),
     };
+    options.push(("connections", connections.to_string()));
+    if let Some(certificate) = variant.certificate() {
+        let path = setup.machine.dir.join(format!("{certificate}.pem"));
+        options.push(("certificate", path.to_string_lossy().into_owned()));
+    }
     let program = setup.programs.bench_peer.to_string_lossy().into_owned();
     let mut words = vec![program, "load".to_owned(), kind.to_owned()];
-    let mut push = |name: &str, value: String| words.extend([format!("--{name}"), value]);
-    push("target", target.to_string());
-    push("connections", connections.to_string());
-    push("seconds", seconds.to_string());
-    for (name, value) in more {
-        value.inspect(|value| push(name, value.to_string()));
-    }
-    if let Some(certificate) = variant.certificate() {
-        push(
-            "certificate",
-            setup.machine.dir.join(format!("{certificate}.pem")).to_string_lossy().into_owned(),
-        );
+    for (name, value) in options {
+        words.extend([format!("--{name}"), value]);
     }
     Ok(words)
 }
@@ -129,68 +121,6 @@ fn sample(result: &str, user: f64, system: f64) -> Result<Sample> {
     read().with_context(|| format!("what the load says: {result:?}"))
 }
 
-fn http2(machine: &Machine, proxy: &Proxy, seconds: f64) -> Result<Sample> {
-    let requests = (seconds * HTTP2_REQUESTS_PER_SECOND) as u64;
-    let keys = machine.dir.join("h2load-keys");
-    let lines: String =
-        (0..1_000).map(|key| format!("http://{}/kv/a-key-{key:06}\n", proxy.address)).collect();
-    std::fs::write(&keys, lines)?;
-    let (requests_text, connections) = (requests.to_string(), HTTP2_CONNECTIONS.to_string());
-    let (streams, keys) = (HTTP2_STREAMS.to_string(), keys.to_string_lossy().into_owned());
-    let words = [
-        "h2load",
-        "-n",
-        &requests_text,
-        "-c",
-        &connections,
-        "-m",
-        &streams,
-        "-t",
-        "1",
-        "-N",
-        "30s",
-        "-i",
-        &keys,
-    ];
-    let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
-    let before = proxy.running.usage();
-    let started = now();
-    let output = machine.pinned(machine.load_core, &words).output().context("cannot start h2load")?;
-    let seconds = started.elapsed().as_secs_f64();
-    let (user, system) = proxy.running.usage().since(&before);
-    let text = String::from_utf8_lossy(&output.stdout);
-    check_http2(&text, requests).with_context(|| text.trim_end().to_owned())?;
-    let micros = 1e6 / requests as f64;
-    let [user, system] = [user, system].map(|seconds| seconds * micros);
-    Ok(Sample { requests: requests as f64, seconds, user, system, p50: 0.0, p99: 0.0 })
-}
-
-/// Fails unless every request was answered with a status of 2xx and the whole body.
-fn check_http2(text: &str, requests: u64) -> Result<()> {
-    let number = |line: &str, before: &str| -> Option<u64> {
-        let line = text.lines().find_map(|found| found.strip_prefix(line))?;
-        let words: Vec<&str> = line.split([' ', ',', '(', ')']).filter(|word| !word.is_empty()).collect();
-        let at = words.iter().position(|word| *word == before)?;
-        words.get(at.checked_sub(1)?)?.parse().ok()
-    };
-    let succeeded = number("requests:", "succeeded").context("h2load says nothing of requests")?;
-    let good = number("status codes:", "2xx").context("h2load says nothing of status codes")?;
-    if (succeeded, good) != (requests, requests) {
-        bail!("{succeeded} of {requests} requests succeeded, {good} with a status of 2xx");
-    }
-    let traffic = text
-        .lines()
-        .find_map(|line| line.strip_prefix("traffic:"))
-        .context("h2load says nothing of traffic")?;
-    // `12.3MB (12900000) total, …, 1.2MB (1280000) data`
-    let data = traffic.split(',').find_map(|part| part.trim().strip_suffix("data")).context("nor of data")?;
-    let bytes = data.split(['(', ')']).nth(1).and_then(|bytes| bytes.parse::<u64>().ok());
-    if bytes != Some(requests * SMALL) {
-        bail!("{bytes:?} bytes of bodies, and not {}", requests * SMALL);
-    }
-    Ok(())
-}
-
 /// Memory per connection, in KiB.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Memory {
@@ -216,7 +146,7 @@ pub(super) fn memory(setup: &BenchSetup<'_>, proxy: &Proxy, connections: usize) 
     run_bench_peer(setup, proxy, Row::Small, 1.0)?;
     sleep(SETTLE);
     let empty = proxy.running.resident_kib();
-    let hold = Load::BenchPeer { kind: "hold", connections, body: 128, rate: None };
+    let hold = Load::BenchPeer { kind: "hold", connections, body: 128, option: None };
     let words = bench_peer_command(setup, proxy.address, hold, Variant::Plain, 1.0)?;
     let mut load = InteractiveProcess::start(setup.machine, "load", &words)?;
     load.read_reply("open")?;
@@ -279,21 +209,5 @@ mod tests {
         ] {
             assert!(sample(text, 1.0, 1.0).is_err(), "{text}");
         }
-    }
-
-    const H2LOAD: &str = "\
-finished in 1.20s, 8333.33 req/s, 1.5MB/s
-requests: 10000 total, 10000 started, 10000 done, 10000 succeeded, 0 failed, 0 errored, 0 timeout
-status codes: 10000 2xx, 0 3xx, 0 4xx, 0 5xx
-traffic: 1.50MB (1570000) total, 100.0KB (102400) headers (space savings 91.03%), 1.22MB (1280000) data
-";
-
-    #[test]
-    fn incomplete_h2load_result_is_refused() {
-        check_http2(H2LOAD, 10_000).unwrap();
-        assert!(check_http2(H2LOAD, 10_001).is_err());
-        assert!(check_http2(&H2LOAD.replace("10000 2xx, 0 3xx", "9999 2xx, 1 3xx"), 10_000).is_err());
-        assert!(check_http2(&H2LOAD.replace("(1280000) data", "(1279872) data"), 10_000).is_err());
-        assert!(check_http2("", 10_000).is_err());
     }
 }

@@ -18,8 +18,6 @@ const CONNECTIONS: usize = 5_000;
 /// Number of files that a proxy has open besides its connections.
 const OWN_FILES: u64 = 400;
 
-/// The kernel reports user time in steps of 10 ms. The floor needs this many seconds of load for some 20 steps.
-const USER_TIME_SECONDS_MIN: f64 = 3.0;
 /// Number of rounds with health checks. There are fewer of them, because each takes many seconds.
 const CHECK_ROUNDS: u32 = 5;
 
@@ -94,9 +92,7 @@ fn round(
         shuffler.shuffle(&mut peers);
         for peer in peers {
             let Some(proxy) = running.get(&(peer, row.variant())) else { continue };
-            let compares_user_time = *row == Row::Pipelines && matches!(peer, Peer::Floor | Peer::Ringway);
-            let seconds = options.seconds.max(if compares_user_time { USER_TIME_SECONDS_MIN } else { 0.0 });
-            let sample = load::run(setup, proxy, *row, seconds).with_context(|| {
+            let sample = load::run(setup, proxy, *row, options.seconds).with_context(|| {
                 format!("{} under {}; its log ends:\n{}", peer.name(), row.name(), proxy.running.log_tail())
             })?;
             results.add(*row, peer, sample);
@@ -123,7 +119,7 @@ fn health_checks(
 
 /// The peers that take part in a row.
 fn peers_of(options: &Options, row: Row) -> impl Iterator<Item = Peer> {
-    options.peers.iter().copied().filter(move |peer| row.exclusion_reason(*peer).is_none())
+    options.peers.iter().copied().filter(move |peer| row.has_peer(*peer))
 }
 
 impl Results {

@@ -1,25 +1,28 @@
 //! Compares the cost of a request in ringway with its cost in other proxies, on one machine and in one run.
 //!
 //! [`install`] fetches and builds the programs. [`peer`] starts each proxy on a core of its own, in front of the same
-//! [`backends`], and [`variant`] writes its configuration. [`row`] lists what is measured. [`measure`] measures in rounds
-//! through [`load`] and [`checks`]. [`targets`] judges the results, and [`mod@report`] writes the page. [`process`] runs
-//! the processes and reads what they have used, and [`stats`] has the arithmetic.
+//! [`backends`], and [`settings`] writes its configuration for a [`variant`]. [`row`] lists what is measured. [`measure`]
+//! measures in rounds through [`load`], [`h2load`] and [`checks`]. [`ratios`] compares the results, and [`mod@report`] and
+//! [`chart`] write the page. [`process`] runs the processes and reads what they have used, and [`stats`] has the arithmetic.
 //!
 //! [`training`] has the load for which the shipped program is optimised.
 //!
-//! Every process ends with the run, however the run ends. All files are below `target/peers`, except the page.
+//! Every process ends with the run, however the run ends. All files are below `target/peers`, except the page and its chart.
 
 mod backends;
+mod chart;
 mod checks;
+mod h2load;
 mod install;
 mod load;
 mod measure;
 mod peer;
 mod process;
+mod ratios;
 mod report;
 mod row;
+mod settings;
 mod stats;
-mod targets;
 mod training;
 mod variant;
 
@@ -72,6 +75,8 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
     let path =
         if options.is_everything() { root().join(PAGE) } else { target_dir().join("peers/RESULTS.md") };
     fs::write(&path, page).with_context(|| path.display().to_string())?;
+    let chart = chart::svg(&report::beside_best_peers(&results, &options));
+    fs::write(path.with_file_name(report::CHART), chart).context(report::CHART)?;
     println!("written to {}", path.display());
     Ok(())
 }

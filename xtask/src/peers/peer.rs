@@ -11,7 +11,8 @@ use super::backends::Backends;
 use super::install::Programs;
 use super::process::{Machine, ProcessTree};
 use super::row::Row;
-use super::variant::{Facts, Variant};
+use super::settings::Facts;
+use super::variant::Variant;
 use crate::run::{self, root};
 
 use ringway_testkit::ports::free_port;
@@ -158,8 +159,11 @@ impl<'a> BenchSetup<'a> {
             Peer::Pingora => {
                 [owned(&[&program(&self.programs.pingora), &listen]), backends.to_vec()].concat()
             }
-            Peer::HaProxy => owned(&["haproxy", "-db", "-f", &config]),
-            Peer::Nginx => owned(&["nginx", "-p", &dir, "-e", "stderr", "-c", &config]),
+            Peer::HaProxy => [self.programs.servers[&peer].clone(), owned(&["-db", "-f", &config])].concat(),
+            Peer::Nginx => {
+                let options = owned(&["-p", &dir, "-e", "stderr", "-c", &config]);
+                [self.programs.servers[&peer].clone(), options].concat()
+            }
             Peer::Twemproxy => {
                 let port = admin.port().to_string();
                 owned(&["nutcracker", "-c", &config, "-o", "/dev/stderr", "-a", "127.0.0.1", "-s", &port])
@@ -183,6 +187,9 @@ impl<'a> BenchSetup<'a> {
         let is_root = run::capture("id", &["-u"])?.trim() == "0";
         let dir = self.machine.dir.to_string_lossy();
         let facts = Facts { variant, backends: &self.backends, dir: &dir };
+        for (path, text) in facts.lists() {
+            fs::write(&path, text).context(path)?;
+        }
         // Each client's connection needs one to a backend, each check of a backend needs one, and the proxy needs some
         // files for itself.
         let connections = self.machine.files / 2 - 200 - facts.backends().len() as u64;
@@ -240,7 +247,7 @@ mod tests {
     fn all_placeholders_in_the_proxy_configuration_templates_are_filled_in() {
         let backends = Backends::choose();
         for peer in Peer::ALL {
-            for row in Row::ALL.into_iter().filter(|row| row.exclusion_reason(peer).is_none()) {
+            for row in Row::ALL.into_iter().filter(|row| row.has_peer(peer)) {
                 let variant = row.variant();
                 let Some(file) = peer.template(variant) else { continue };
                 let text = fs::read_to_string(root().join("benches/peers/configs").join(file)).unwrap();
@@ -249,8 +256,7 @@ mod tests {
                 values.extend(Facts { variant, backends: &backends, dir: "/x" }.values(file));
                 let filled = fill_template(&text, &values);
                 assert!(!filled.contains("{{"), "{file}: {filled}");
-                let has_tls =
-                    matches!(variant, Variant::TlsEcdsa | Variant::TlsLongBodies | Variant::TlsBackends);
+                let has_tls = variant.certificate() == Some("ecdsa") || variant == Variant::TlsBackends;
                 assert_eq!(filled.contains("/x/ecdsa"), has_tls, "{file}: {filled}");
             }
         }

@@ -10,12 +10,14 @@ use super::Options;
 use super::load::{Memory, Sample};
 use super::measure::Results;
 use super::peer::Peer;
+use super::ratios::{self, BesideBest};
 use super::row::{Load, Row};
-use super::stats::median;
-use super::targets::{paired, verdicts};
-use super::variant::Variant;
+use super::stats::{MedianEstimate, median};
 use crate::run;
 use crate::tools::GIT_TRUSTS_CHECKOUT;
+
+/// The file name of the chart, which lies beside the page.
+pub(super) const CHART: &str = "results.svg";
 
 /// When and where the comparison ran, and the versions of the programs.
 pub(super) struct Circumstances {
@@ -44,14 +46,22 @@ impl Circumstances {
     }
 }
 
+/// The rows that have a best peer.
+pub(super) fn beside_best_peers(results: &Results, options: &Options) -> Vec<BesideBest> {
+    options.rows.iter().filter_map(|row| ratios::beside_best(results, *row)).collect()
+}
+
 /// The whole page.
 pub(super) fn page(results: &Results, options: &Options, circumstances: &Circumstances) -> String {
-    let mut page = String::from(
+    let mut page = format!(
         "# What the proxy costs, beside others\n\n\
+         ![A bar for each row: the CPU time of ringway, beside that of the best peer]({CHART})\n\n\
          Written by `cargo xtask peers`; [benches/README.md](README.md) says how it measures and how to read this.\n\n",
     );
     head(&mut page, options, circumstances);
-    targets(&mut page, results);
+    best_peers(&mut page, &beside_best_peers(results, options));
+    other_ratios(&mut page, results);
+    earlier_build(&mut page, results, options);
     for row in &options.rows {
         if row.load() != Load::NotInRounds {
             rounds(&mut page, results, options, *row);
@@ -71,10 +81,7 @@ fn head(page: &mut String, options: &Options, circumstances: &Circumstances) {
         page,
         "- Rounds: {rounds}, of {seconds} s for each peer and row, in another order each time"
     );
-    page.push_str(
-        "- Builds: `ringway` is the shipped one, and `release` that of `cargo install`; targets are for the shipped one \
-         unless they name the other\n",
-    );
+    page.push_str("- Builds: `ringway` is the shipped one, and `release` that of `cargo install`\n");
     // Most version texts contain the program's name.
     let version = |(name, output): (&String, &String)| {
         if output.to_lowercase().contains(name.as_str()) {
@@ -87,16 +94,51 @@ fn head(page: &mut String, options: &Options, circumstances: &Circumstances) {
     let _ = writeln!(page, "- Versions: {}\n", versions_text.join("; "));
 }
 
-fn targets(page: &mut String, results: &Results) {
-    page.push_str(
-        "## Targets\n\n| target | measured | first release | goal | verdict |\n|---|---|---|---|---|\n",
-    );
-    for verdict in verdicts(results) {
-        let measured = verdict.measured.map_or("–".to_owned(), |measured| measured.to_string());
-        let (first, goal) = (format!("≤ {}", verdict.first), format!("≤ {}", verdict.goal));
-        let _ = writeln!(page, "| {} | {measured} | {first} | {goal} | {} |", verdict.what, verdict.word());
+fn best_peers(page: &mut String, rows: &[BesideBest]) {
+    if rows.is_empty() {
+        return;
+    }
+    page.push_str("## CPU time ÷ the best peer's\n\n| row | load | best peer | ringway | release |\n|---|---|---|---|---|\n");
+    for BesideBest { row, peer, shipped, release } in rows {
+        let [shipped, release] = [*shipped, *release].map(cell);
+        let _ = writeln!(
+            page,
+            "| `{}` | {} | {} | {shipped} | {release} |",
+            row.name(),
+            row.title(),
+            peer.name()
+        );
     }
     page.push('\n');
+}
+
+fn other_ratios(page: &mut String, results: &Results) {
+    let ratios = ratios::others(results);
+    if ratios.is_empty() {
+        return;
+    }
+    page.push_str("## Other ratios\n\n| | ratio |\n|---|---|\n");
+    for (what, ratio) in ratios {
+        let _ = writeln!(page, "| {what} | {ratio} |");
+    }
+    page.push('\n');
+}
+
+fn earlier_build(page: &mut String, results: &Results, options: &Options) {
+    if options.before.is_none() {
+        return;
+    }
+    page.push_str("## CPU time ÷ that of `--before`\n\n| row | ringway | release |\n|---|---|---|\n");
+    for row in options.rows.iter().filter(|row| row.load() != Load::NotInRounds) {
+        let beside = |build| cell(ratios::cpu(results, *row, build, Peer::Before));
+        let _ =
+            writeln!(page, "| `{}` | {} | {} |", row.name(), beside(Peer::Ringway), beside(Peer::Release));
+    }
+    page.push('\n');
+}
+
+fn cell(ratio: Option<MedianEstimate>) -> String {
+    ratio.map_or("–".to_owned(), |ratio| ratio.to_string())
 }
 
 /// The medians of a row's rounds.
@@ -104,31 +146,18 @@ fn rounds(page: &mut String, results: &Results, options: &Options, row: Row) {
     let _ = writeln!(page, "## {}\n", row.title());
     let latency = if row.has_latency() { " p50 µs | p99 µs |" } else { "" };
     let latency_rule = if row.has_latency() { "---|---|" } else { "" };
-    let usual = if row.variant() == Variant::Redis { Peer::Twemproxy } else { Peer::HaProxy };
-    let _ =
-        writeln!(page, "| | CPU µs | user | system | ÷ {} | ÷ floor | requests/s |{latency}", usual.name());
-    let _ = writeln!(page, "|---|---|---|---|---|---|---|{latency_rule}");
-    let mut absent = Vec::new();
+    let _ = writeln!(page, "| | CPU µs | user | system | requests/s |{latency}");
+    let _ = writeln!(page, "|---|---|---|---|---|{latency_rule}");
     for peer in &options.peers {
-        if let Some(reason) = row.exclusion_reason(*peer) {
-            absent.push(format!("{}: {reason}", peer.name()));
-            continue;
-        }
         let Some(samples) = results.samples.get(&(row, *peer)) else { continue };
         let median_of = |metric: fn(&Sample) -> f64| median(samples.iter().map(metric)).unwrap_or(f64::NAN);
-        let ratio_to = |other| {
-            let ratio = paired(results, row, *peer, other, Sample::cpu);
-            ratio.map_or("–".to_owned(), |ratio| format!("{:.2}", ratio.value))
-        };
         let _ = write!(
             page,
-            "| {} | {:.2} | {:.2} | {:.2} | {} | {} | {:.0} |",
+            "| {} | {:.2} | {:.2} | {:.2} | {:.0} |",
             peer.name(),
             median_of(Sample::cpu),
             median_of(|sample| sample.user),
             median_of(|sample| sample.system),
-            ratio_to(usual),
-            ratio_to(Peer::Floor),
             median_of(Sample::rate),
         );
         if row.has_latency() {
@@ -146,17 +175,9 @@ fn rounds(page: &mut String, results: &Results, options: &Options, row: Row) {
             |metric: fn(&Sample) -> f64| median(results.direct.iter().map(metric)).unwrap_or(f64::NAN);
         let (rate, p50, p99) =
             (median_of(Sample::rate), median_of(|sample| sample.p50), median_of(|sample| sample.p99));
-        let _ = writeln!(page, "| no proxy | – | – | – | – | – | {rate:.0} | {p50:.0} | {p99:.0} |");
+        let _ = writeln!(page, "| no proxy | – | – | – | {rate:.0} | {p50:.0} | {p99:.0} |");
     }
     page.push('\n');
-    for build in [Peer::Release, Peer::Ringway] {
-        if let Some(ratio) = paired(results, row, build, Peer::Before, Sample::cpu) {
-            let _ = writeln!(page, "{} ÷ before: {ratio}.\n", build.name());
-        }
-    }
-    if !absent.is_empty() {
-        let _ = writeln!(page, "Without {}.\n", absent.join("; "));
-    }
 }
 
 fn memory(page: &mut String, results: &Results) {
@@ -231,15 +252,22 @@ mod tests {
     fn benchmark_page_has_medians_and_paired_ratios() {
         let page = example_page();
         for line in [
-            "| ringway | 32.00 | 8.00 | 24.00 | 0.80 | 1.60 | 10000 |",
-            "| haproxy | 40.00 | 10.00 | 30.00 | 1.00 | 2.00 | 10000 |",
-            "| CPU ÷ HAProxy, saturated | 0.80 | ≤ 0.9 | ≤ 0.75 | first release |",
+            "| ringway | 32.00 | 8.00 | 24.00 | 10000 |",
+            "| haproxy | 40.00 | 10.00 | 30.00 | 10000 |",
+            "| `h1-128` | HTTP/1.1, 128 B, 64 connections, saturated | haproxy | 0.80 | – |",
+            "| `h1-128` ÷ the floor | 1.60 |",
             "| ringway | 2.0 | 13.5 | 28.0 | 5000 |",
-            "Without floor: it only forwards small requests of HTTP/1.1.",
             "- Measured: 2026-01-02, commit abc",
         ] {
             assert!(page.lines().any(|found| found == line), "{line} is not in\n{page}");
         }
+    }
+
+    #[test]
+    fn benchmark_page_opens_with_the_chart_and_has_each_ratio_once() {
+        let page = example_page();
+        assert!(page.lines().nth(2).is_some_and(|line| line.ends_with("(results.svg)")), "{page}");
+        assert_eq!([page.matches("0.80").count(), page.matches("1.60").count()], [1, 1], "{page}");
     }
 
     #[test]

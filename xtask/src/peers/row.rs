@@ -1,5 +1,6 @@
 //! The rows of the comparison: what is measured, and with which load.
 
+use super::h2load::Http2Load;
 use super::peer::Peer;
 use super::variant::Variant;
 
@@ -11,14 +12,24 @@ pub(super) enum Row {
     Rate2k,
     Rate5k,
     Rate10k,
+    Bursts,
     Latency,
+    OneRoute,
+    Routes1000,
+    Routes500,
+    Escapes,
+    Site,
     Objects,
     Blobs,
+    Chunked,
     Uploads,
     TlsObjects,
     TlsBlobs,
     TlsUploads,
+    Http2Blobs,
+    Http2Uploads,
     NewConnections,
+    ClosingBackend,
     AccessLog,
     TlsRequests,
     TlsEcdsa,
@@ -41,14 +52,19 @@ pub(super) enum Row {
 /// The load of a row.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Load {
-    /// `bench-peer load` with this kind, connections, body bytes and, for a rate, requests per second.
-    BenchPeer { kind: &'static str, connections: usize, body: usize, rate: Option<u32> },
+    /// `bench-peer load` with this kind, connections, body bytes, and a further option with its value.
+    BenchPeer {
+        kind: &'static str,
+        connections: usize,
+        body: usize,
+        option: Option<(&'static str, &'static str)>,
+    },
     /// `bench-peer load commands` with this many clients, and this many commands in a row.
     Commands { clients: usize, pipeline: usize },
     /// `bench-peer load` with this kind of gRPC, and this many connections of 25 streams.
     Grpc { kind: &'static str, connections: usize },
     /// `h2load`.
-    Http2,
+    Http2(Http2Load),
     /// None but the health checks. The row starts its own proxies.
     Checks,
     /// The row is measured once, before the rounds, in its own way.
@@ -56,20 +72,30 @@ pub(super) enum Load {
 }
 
 impl Row {
-    pub(super) const ALL: [Self; 30] = [
+    pub(super) const ALL: [Self; 40] = [
         Self::Small,
         Self::Large,
         Self::Rate2k,
         Self::Rate5k,
         Self::Rate10k,
+        Self::Bursts,
         Self::Latency,
+        Self::OneRoute,
+        Self::Routes1000,
+        Self::Routes500,
+        Self::Escapes,
+        Self::Site,
         Self::Objects,
         Self::Blobs,
+        Self::Chunked,
         Self::Uploads,
         Self::TlsObjects,
         Self::TlsBlobs,
         Self::TlsUploads,
+        Self::Http2Blobs,
+        Self::Http2Uploads,
         Self::NewConnections,
+        Self::ClosingBackend,
         Self::AccessLog,
         Self::TlsRequests,
         Self::TlsEcdsa,
@@ -107,6 +133,18 @@ impl Row {
             Self::Rate5k => ("rate-5k", "HTTP/1.1, 128 B, 5,000 requests/s, 64 connections"),
             Self::Rate10k => ("rate-10k", "HTTP/1.1, 128 B, 10,000 requests/s, 64 connections"),
             Self::Latency => ("latency", "HTTP/1.1, 128 B, one connection"),
+            Self::Bursts => ("bursts", "HTTP/1.1, 128 B, 20 bursts/s of 256 requests"),
+            Self::OneRoute => ("routes-1", "One route, 128 B, 16 connections"),
+            Self::Routes1000 => ("routes-1000", "1,000 routes by prefix, 128 B, 16 connections"),
+            Self::Routes500 => ("routes-500", "500 routes by prefix, 128 B, 16 connections"),
+            Self::Escapes => ("escapes", "20 routes, one with a guard, and a path with %20 and %2F"),
+            Self::Site => ("site", "A site: TLS, 2 kB of headers, cookie key, deny list, rate limit, log"),
+            Self::Chunked => ("h1-chunked", "HTTP/1.1, chunked responses of 1 MiB, 16 connections"),
+            Self::Http2Blobs => ("h2-1m", "HTTP/2 with TLS 1.3, responses of 1 MiB, 16 connections"),
+            Self::Http2Uploads => ("h2-upload", "HTTP/2 with TLS 1.3, uploads of 1 MiB, 16 connections"),
+            Self::ClosingBackend => {
+                ("backend-close", "HTTP/1.1, backends that close after each response, 16 connections")
+            }
             Self::Objects => ("h1-128k", "HTTP/1.1, responses of 128 KiB, 16 connections"),
             Self::Blobs => ("h1-1m", "HTTP/1.1, responses of 1 MiB, 16 connections"),
             Self::Uploads => ("h1-upload", "HTTP/1.1, uploads of 1 MiB, 16 connections"),
@@ -145,7 +183,12 @@ impl Row {
         match self {
             Self::TlsRequests | Self::TlsEcdsa => Variant::TlsEcdsa,
             Self::TlsRsa => Variant::TlsRsa,
-            Self::Objects | Self::Blobs | Self::Uploads => Variant::LongBodies,
+            Self::Routes500 => Variant::Routes500,
+            Self::Routes1000 => Variant::Routes1000,
+            Self::Escapes => Variant::GuardedRoutes,
+            Self::Site => Variant::Site,
+            Self::Http2Blobs | Self::Http2Uploads => Variant::Http2LongBodies,
+            Self::Objects | Self::Blobs | Self::Chunked | Self::Uploads => Variant::LongBodies,
             Self::TlsObjects | Self::TlsBlobs | Self::TlsUploads => Variant::TlsLongBodies,
             Self::AccessLog => Variant::AccessLog,
             Self::Http2 => Variant::Http2,
@@ -158,24 +201,32 @@ impl Row {
     }
 
     pub(super) fn load(self) -> Load {
-        let closed = |connections, body| Load::BenchPeer { kind: "closed", connections, body, rate: None };
-        let rate = |rate| Load::BenchPeer { kind: "rate", connections: 64, body: 128, rate: Some(rate) };
-        let in_threads = |kind| Load::BenchPeer { kind, connections: 16, body: 128, rate: None };
-        let messages = |body| Load::BenchPeer { kind: "messages", connections: 64, body, rate: None };
+        let load = |kind, connections, body, option| Load::BenchPeer { kind, connections, body, option };
+        let closed = |connections, body| load("closed", connections, body, None);
+        let rate = |rate| load("rate", 64, 128, Some(("rate", rate)));
+        let in_threads = |kind| load(kind, 16, 128, None);
+        let messages = |body| load("messages", 64, body, None);
         match self {
             Self::Small | Self::TlsRequests | Self::TlsBackends => closed(64, 128),
             Self::Large => closed(64, 16_384),
-            Self::Rate2k => rate(2_000),
-            Self::Rate5k => rate(5_000),
-            Self::Rate10k => rate(10_000),
+            Self::Rate2k => rate("2000"),
+            Self::Rate5k => rate("5000"),
+            Self::Rate10k => rate("10000"),
+            Self::Bursts => load("bursts", 256, 128, Some(("rate", "20"))),
+            Self::Escapes => load("closed", 16, 128, Some(("request", "escapes"))),
+            Self::Site => load("closed", 16, 128, Some(("request", "browser"))),
+            Self::Chunked => load("closed", 16, 1 << 20, Some(("response", "chunked"))),
+            Self::ClosingBackend => load("closed", 16, 128, Some(("response", "closing"))),
             Self::Latency => closed(1, 128),
             Self::TlsEcdsa | Self::TlsRsa => in_threads("handshakes"),
             Self::Objects | Self::TlsObjects => closed(16, 128 << 10),
             Self::Blobs | Self::TlsBlobs => closed(16, 1 << 20),
             Self::Uploads | Self::TlsUploads => in_threads("uploads"),
             Self::NewConnections => in_threads("connections"),
-            Self::AccessLog => closed(16, 128),
-            Self::Http2 => Load::Http2,
+            Self::AccessLog | Self::OneRoute | Self::Routes500 | Self::Routes1000 => closed(16, 128),
+            Self::Http2 => Load::Http2(Http2Load::Small),
+            Self::Http2Blobs => Load::Http2(Http2Load::Blobs),
+            Self::Http2Uploads => Load::Http2(Http2Load::Uploads),
             Self::Messages => messages(128),
             Self::LargeMessages => messages(16_384),
             Self::Commands => Load::Commands { clients: 50, pipeline: 1 },
@@ -192,33 +243,38 @@ impl Row {
     /// Whether the report shows latencies. It omits those of a saturated server, because they follow from the number
     /// of connections and the requests per second.
     pub(super) fn has_latency(self) -> bool {
-        matches!(self, Self::Rate2k | Self::Rate5k | Self::Rate10k | Self::Latency)
+        matches!(self, Self::Rate2k | Self::Rate5k | Self::Rate10k | Self::Bursts | Self::Latency)
     }
 
-    /// Why this peer does not take part in this row; `None` if it does.
-    pub(super) fn exclusion_reason(self, peer: Peer) -> Option<&'static str> {
-        let is_redis = self.variant() == Variant::Redis;
-        match (peer, self) {
-            (Peer::Layer, Self::Small | Self::Large | Self::Blobs | Self::Http2) => None,
-            (Peer::Layer, _) => Some("other rows show what a layer costs"),
-            (Peer::HaProxy | Peer::Nginx | Peer::Pingora, _) if is_redis => Some("it does not speak Redis"),
-            _ if is_redis => None,
-            (Peer::Twemproxy, _) => Some("it does not speak HTTP"),
-            (
-                Peer::Floor,
-                Self::Small | Self::Large | Self::Rate2k | Self::Rate5k | Self::Rate10k | Self::Latency,
-            ) => None,
-            (_, Self::Memory) => None,
-            (Peer::Floor, _) => Some("it only forwards small requests of HTTP/1.1"),
-            (Peer::Pingora, Self::AccessLog) => Some("it writes no access log"),
-            (Peer::Pingora, _) if self == Self::TlsBackends || self.variant().certificate().is_some() => {
-                Some("built without TLS")
+    /// Whether this peer is measured in this row.
+    pub(super) fn has_peer(self, peer: Peer) -> bool {
+        let variant = self.variant();
+        let is_redis = variant == Variant::Redis;
+        // These rows compare ringway with itself.
+        let is_own = matches!(self, Self::OneRoute | Self::Routes1000);
+        let has_guards = matches!(variant, Variant::GuardedRoutes | Variant::Site);
+        match peer {
+            Peer::Before | Peer::Release | Peer::Ringway => true,
+            _ if is_own => false,
+            Peer::Layer => matches!(self, Self::Small | Self::Large | Self::Blobs | Self::Http2),
+            Peer::Floor => {
+                let has_rate = matches!(self, Self::Rate2k | Self::Rate5k | Self::Rate10k);
+                is_redis
+                    || has_rate
+                    || matches!(self, Self::Small | Self::Large | Self::Latency | Self::Memory)
             }
-            (Peer::Pingora, Self::Calls | Self::Streams | Self::QuietStreams) => {
-                Some("built without HTTP/2 to backends")
+            Peer::Twemproxy => is_redis,
+            Peer::HaProxy => !is_redis,
+            Peer::Nginx => !is_redis && self != Self::Checks,
+            Peer::Envoy => !has_guards,
+            // The program has no TLS, routes, log, health checks, or HTTP/2 to backends.
+            Peer::Pingora => {
+                let is_simple = matches!(
+                    variant,
+                    Variant::Plain | Variant::LongBodies | Variant::Http2 | Variant::WebSocket
+                );
+                is_simple && self != Self::Checks
             }
-            (Peer::Pingora | Peer::Nginx, Self::Checks) => Some("it makes no health checks"),
-            _ => None,
         }
     }
 }

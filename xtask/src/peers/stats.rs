@@ -23,11 +23,6 @@ pub(super) struct MedianEstimate {
 }
 
 impl MedianEstimate {
-    /// A single measurement, without an interval.
-    pub(super) fn exact(value: f64) -> Self {
-        Self { value, interval: (value, value) }
-    }
-
     /// The median of some values; `None` without values. The interval's bounds are order statistics (Conover,
     /// *Practical Nonparametric Statistics*, 3.2), which need no assumption about the distribution.
     fn of(values: impl IntoIterator<Item = f64>) -> Option<Self> {

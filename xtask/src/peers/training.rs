@@ -19,10 +19,17 @@ use crate::run;
 
 /// The rows of the comparison that are run, and for how many seconds. The profile has a branch's share of all branches,
 /// so the most common requests have the most time.
-const ROWS: [(Row, f64); 18] = [
+const ROWS: [(Row, f64); 25] = [
     (Row::Small, 6.0),
     (Row::Large, 2.0),
     (Row::Latency, 3.0),
+    (Row::Routes500, 1.0),
+    (Row::Escapes, 1.0),
+    (Row::Site, 2.0),
+    (Row::ClosingBackend, 2.0),
+    (Row::Chunked, 1.0),
+    (Row::Http2Blobs, 0.5),
+    (Row::Http2Uploads, 0.5),
     (Row::Objects, 1.0),
     (Row::Uploads, 1.0),
     (Row::TlsBlobs, 1.0),

@@ -12,7 +12,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 
-use crate::http;
+use crate::http::{self, Chunks};
 use crate::poll;
 use crate::websocket;
 
@@ -43,6 +43,8 @@ pub(crate) struct Connection {
     head: Vec<u8>,
     /// Missing bytes of the current body, once its head is complete.
     left: Option<usize>,
+    /// The current body, if it is chunked.
+    chunks: Option<Chunks>,
     /// The expected length of each body.
     body: usize,
     /// The length of each answer, if the answers are not HTTP.
@@ -64,7 +66,7 @@ impl Connection {
             }
             session = Some(Box::new(client));
         }
-        Ok(Self { stream, tls: session, head: Vec::new(), left: None, body, message: None })
+        Ok(Self { stream, tls: session, head: Vec::new(), left: None, chunks: None, body, message: None })
     }
 
     /// Turns the connection into a WebSocket, whose messages have this many bytes. Only for a socket that blocks. Fails if
@@ -188,39 +190,46 @@ impl Connection {
     }
 
     fn take(&mut self, bytes: &[u8]) -> Result<bool> {
-        let left = match self.left.or(self.message) {
-            Some(left) => left,
-            None if self.head.is_empty() => match http::head_length(bytes) {
-                Some(head) => {
-                    self.check(&bytes[..head])?;
-                    return self.body(self.body, &bytes[head..]);
-                }
-                None => {
-                    self.head.extend_from_slice(bytes);
-                    return Ok(false);
-                }
-            },
-            None => {
-                self.head.extend_from_slice(bytes);
-                let Some(head) = http::head_length(&self.head) else { return Ok(false) };
-                let whole = std::mem::take(&mut self.head);
-                self.check(&whole[..head])?;
-                return self.body(self.body, &whole[head..]);
-            }
-        };
-        self.body(left, bytes)
+        if self.chunks.is_some() {
+            return self.chunked_body(bytes);
+        }
+        if let Some(left) = self.left.or(self.message) {
+            return self.body(left, bytes);
+        }
+        if self.head.is_empty()
+            && let Some(head) = http::head_length(bytes)
+        {
+            return self.response(&bytes[..head], &bytes[head..]);
+        }
+        self.head.extend_from_slice(bytes);
+        let Some(head) = http::head_length(&self.head) else { return Ok(false) };
+        let whole = std::mem::take(&mut self.head);
+        self.response(&whole[..head], &whole[head..])
+    }
+
+    /// Checks a head, and takes the first bytes of its body.
+    fn response(&mut self, head: &[u8], bytes: &[u8]) -> Result<bool> {
+        if http::is_ok(head) && http::content_length(head) == Some(self.body) {
+            return self.body(self.body, bytes);
+        }
+        if http::is_ok(head) && http::is_chunked(head) {
+            return self.chunked_body(bytes);
+        }
+        bail!("not a response of 200 with {} bytes:\n{}", self.body, String::from_utf8_lossy(head).trim_end())
+    }
+
+    fn chunked_body(&mut self, bytes: &[u8]) -> Result<bool> {
+        let Some(length) = self.chunks.get_or_insert_default().take(bytes)? else { return Ok(false) };
+        self.chunks = None;
+        if length != self.body {
+            bail!("a chunked body has {length} bytes, and not {}", self.body);
+        }
+        Ok(true)
     }
 
     fn body(&mut self, left: usize, bytes: &[u8]) -> Result<bool> {
         let Some(left) = left.checked_sub(bytes.len()) else { bail!("more bytes than the answer has") };
         self.left = (left > 0).then_some(left);
         Ok(left == 0)
-    }
-
-    fn check(&self, head: &[u8]) -> Result<()> {
-        if http::is_ok(head) && http::content_length(head) == Some(self.body) {
-            return Ok(());
-        }
-        bail!("not an answer of 200 with {} bytes:\n{}", self.body, String::from_utf8_lossy(head).trim_end())
     }
 }

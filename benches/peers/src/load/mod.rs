@@ -11,6 +11,7 @@
 //! - `messages`: the same with messages on WebSockets.
 //! - `commands`: the same with a pipeline of `GET`s for Redis. The keys `key-0` to `key-999` must have values of 64 bytes.
 //! - `rate`: requests are due at fixed times. Latency counts from the time at which a request was due.
+//! - `bursts`: all connections send a request at the same time, `--rate` times a second.
 //! - `handshakes`: each request has a connection of its own, with a full TLS handshake.
 //! - `connections`: the same without TLS. Each request says `Connection: close`, and the server closes first.
 //! - `uploads`: like `closed`, with request bodies of 1 MiB.
@@ -18,6 +19,7 @@
 //!   on all of them at once, which the backend delays.
 
 mod connection;
+mod heads;
 mod threads;
 
 use std::io::{BufRead, Write};
@@ -36,6 +38,7 @@ use crate::poll::Poll;
 use crate::websocket;
 
 use connection::{Connection, PATIENCE};
+use heads::{Style, heads};
 
 /// Number of distinct keys.
 const KEYS: usize = 1_000;
@@ -57,8 +60,9 @@ struct Plan {
     pipeline: Option<usize>,
     tls: Option<Arc<ClientConfig>>,
     kind: Kind,
+    style: Style,
     time: Duration,
-    /// Requests per second of `rate`.
+    /// Requests per second of `rate`, or bursts per second of `bursts`.
     rate: f64,
 }
 
@@ -71,7 +75,17 @@ enum Until {
 
 /// `bench-peer load KIND ...`
 pub(crate) fn run(kind: &str, words: &[&str]) -> Result<()> {
-    let known = ["target", "connections", "seconds", "rate", "body", "pipeline", "certificate"];
+    let known = [
+        "target",
+        "connections",
+        "seconds",
+        "rate",
+        "body",
+        "request",
+        "response",
+        "pipeline",
+        "certificate",
+    ];
     let arguments = Arguments::read(words, &known)?;
     let certificate: Option<PathBuf> = arguments.optional("certificate")?;
     let plan = Plan {
@@ -80,13 +94,8 @@ pub(crate) fn run(kind: &str, words: &[&str]) -> Result<()> {
         pipeline: (kind == "commands").then(|| arguments.required("pipeline")).transpose()?,
         connections: arguments.optional("connections")?.unwrap_or(1),
         tls: certificate.as_deref().map(connection::tls).transpose()?,
-        kind: match arguments.optional("body")?.unwrap_or(SMALL) {
-            SMALL => Kind::Small,
-            LARGE => Kind::Large,
-            OBJECT => Kind::Object,
-            BLOB => Kind::Blob,
-            other => bail!("--body {other}: there are {SMALL}, {LARGE}, {OBJECT} and {BLOB}"),
-        },
+        kind: response_kind(&arguments)?,
+        style: arguments.optional("request")?.unwrap_or(Style::Plain),
         time: Duration::try_from_secs_f64(arguments.required("seconds")?)?,
         rate: arguments.optional("rate")?.unwrap_or(0.0),
     };
@@ -96,6 +105,7 @@ pub(crate) fn run(kind: &str, words: &[&str]) -> Result<()> {
     match kind {
         "closed" | "messages" | "commands" => Load::open(&plan)?.closed(),
         "rate" => Load::open(&plan)?.rate(),
+        "bursts" => Load::open(&plan)?.bursts(),
         "handshakes" => threads::handshakes(&plan),
         "connections" => threads::connections(&plan),
         "uploads" => threads::uploads(&plan),
@@ -104,21 +114,27 @@ pub(crate) fn run(kind: &str, words: &[&str]) -> Result<()> {
     }
 }
 
-/// One request for each of [`KEYS`] keys.
-fn requests(kind: Kind) -> Vec<Vec<u8>> {
-    heads("GET", kind, "")
+/// The response that `--body` and `--response` ask for.
+fn response_kind(arguments: &Arguments) -> Result<Kind> {
+    let body = arguments.optional("body")?.unwrap_or(SMALL);
+    let response: Option<String> = arguments.optional("response")?;
+    match (body, response.as_deref()) {
+        (SMALL, None) => Ok(Kind::Small),
+        (LARGE, None) => Ok(Kind::Large),
+        (OBJECT, None) => Ok(Kind::Object),
+        (BLOB, None) => Ok(Kind::Blob),
+        (BLOB, Some("chunked")) => Ok(Kind::Chunked),
+        (SMALL, Some("closing")) => Ok(Kind::Closing),
+        (_, None) => bail!("--body {body}: there are {SMALL}, {LARGE}, {OBJECT} and {BLOB}"),
+        (_, Some(other)) => {
+            bail!("--response {other}: `chunked` has {BLOB} bytes, and `closing` has {SMALL}")
+        }
+    }
 }
 
-/// One request head for each of [`KEYS`] keys. `fields` are whole lines.
-fn heads(method: &str, kind: Kind, fields: &str) -> Vec<Vec<u8>> {
-    let request = |key| {
-        let letter = kind.letter();
-        format!(
-            "{method} /kv/{letter}-key-{key:06} HTTP/1.1\r\nHost: bench.example\r\nUser-Agent: bench-peer\r\n\
-             Accept: */*\r\n{fields}\r\n"
-        )
-    };
-    (0..KEYS).map(|key| request(key).into_bytes()).collect()
+/// One plain request for each of [`KEYS`] keys.
+fn requests(kind: Kind) -> Vec<Vec<u8>> {
+    heads("GET", kind, Style::Plain, "")
 }
 
 /// [`KEYS`] pipelines of `GET`s. Each begins with another key.
@@ -153,7 +169,7 @@ impl<'a> Load<'a> {
             requests: match plan.pipeline {
                 Some(commands) => pipelines(commands),
                 None if plan.has_websockets => vec![websocket::message()],
-                None => requests(plan.kind),
+                None => heads("GET", plan.kind, plan.style, ""),
             },
             next: 0,
             times: Vec::new(),
@@ -172,7 +188,7 @@ impl<'a> Load<'a> {
             load.poll.add(&connection.stream, at)?;
             load.connections.push(connection);
         }
-        let warm_up = if plan.kind == Kind::Blob { BLOB_WARM_UP } else { WARM_UP };
+        let warm_up = if plan.kind.body_bytes() == BLOB { BLOB_WARM_UP } else { WARM_UP };
         load.rounds(Until::Requests((plan.connections * warm_up) as u64))?;
         load.times = Vec::new();
         Ok(load)
@@ -222,6 +238,20 @@ impl<'a> Load<'a> {
             }
         }
         Ok(())
+    }
+
+    fn bursts(mut self) -> Result<()> {
+        let gap = Duration::try_from_secs_f64(1.0 / self.plan.rate).context("--rate")?;
+        say("ready")?;
+        hear()?;
+        let started = Instant::now();
+        let mut due = Duration::ZERO;
+        while due < self.plan.time {
+            due += gap;
+            std::thread::sleep(due.saturating_sub(started.elapsed()));
+            self.rounds(Until::Requests(self.connections.len() as u64))?;
+        }
+        result(self.times, started.elapsed())
     }
 
     fn rate(mut self) -> Result<()> {

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 
 use super::connection::Connection;
-use super::{BLOB_WARM_UP, CHUNK, KEYS, Plan, heads, hear, requests, result, say};
+use super::heads::heads;
+use super::{BLOB_WARM_UP, CHUNK, KEYS, Plan, hear, requests, result, say};
 use crate::http::{BLOB, Kind};
 
 /// Sends each request on a new TLS connection.
@@ -26,7 +27,7 @@ pub(super) fn handshakes(plan: &Plan) -> Result<()> {
 
 /// Sends each request on a new connection, which the server closes.
 pub(super) fn connections(plan: &Plan) -> Result<()> {
-    let requests = heads("GET", plan.kind, "Connection: close\r\n");
+    let requests = heads("GET", plan.kind, plan.style, "Connection: close\r\n");
     run(plan, 1, &mut vec![(); plan.connections], |(), key, chunk| {
         let mut connection = open(plan)?;
         connection.send(&requests[key])?;
@@ -37,8 +38,8 @@ pub(super) fn connections(plan: &Plan) -> Result<()> {
 
 /// Sends bodies of [`BLOB`] bytes on connections that stay open.
 pub(super) fn uploads(plan: &Plan) -> Result<()> {
-    let (heads, body) =
-        (heads("PUT", Kind::Upload, &format!("Content-Length: {BLOB}\r\n")), vec![b'x'; BLOB]);
+    let heads = heads("PUT", Kind::Upload, plan.style, &format!("Content-Length: {BLOB}\r\n"));
+    let body = vec![b'x'; BLOB];
     let mut connections = (0..plan.connections).map(|_| open(plan)).collect::<Result<Vec<_>>>()?;
     run(plan, BLOB_WARM_UP, &mut connections, |connection, key, chunk| {
         connection.send(&heads[key])?;
