@@ -14,11 +14,28 @@ use tokio::net::TcpStream;
 pub use under_tls::TlsSocket;
 
 /// Limit for the bytes that a socket holds and has not sent (`TCP_NOTSENT_LOWAT`). Bytes on the wire do not count, so a
-/// long link keeps its rate.
+/// long link keeps its rate. The kernel wakes the writer at half of the limit.
 ///
-/// Without the limit, Linux takes 4 MiB, and wakes the writer when a third of them has left. A peer that reads 32 kB/s
+/// Without a limit, Linux takes 4 MiB, and wakes the writer when a third of them has left. A peer that reads 32 kB/s
 /// would look stalled for 43 s at a time, and a complete write would say nothing about delivery.
-pub(crate) const UNSENT_BYTES_MAX: u32 = 128 << 10;
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum UnsentLimit {
+    /// 128 KiB, so that writes follow the peer's reads closely.
+    Narrow,
+    /// 512 KiB, for a peer that has read much and fast. A long body then costs up to a quarter less CPU time.
+    Wide,
+}
+
+impl UnsentLimit {
+    /// The value of the socket option.
+    #[must_use]
+    pub fn bytes(self) -> u32 {
+        match self {
+            Self::Narrow => 128 << 10,
+            Self::Wide => 512 << 10,
+        }
+    }
+}
 
 /// Sends the last piece of a message immediately, unless the runtime knows that the socket is full.
 ///

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::{client, server};
 
 use crate::quantum;
-use crate::socket::{PeerWatch, TlsSocket, UNSENT_BYTES_MAX, send_last};
+use crate::socket::{PeerWatch, TlsSocket, UnsentLimit, send_last};
 
 /// Bytes to and from a peer.
 pub enum Stream<T> {
@@ -145,17 +145,17 @@ impl<T: TlsStream> Stream<T> {
         let _ = time;
     }
 
-    /// Sets [`UNSENT_BYTES_MAX`], so that writes follow the peer's reads closely. Only on Linux.
-    pub(crate) fn limit_unsent_bytes(&self) {
+    /// Limits the bytes that the socket holds. Only on Linux.
+    pub(crate) fn limit_unsent_bytes(&self, limit: UnsentLimit) {
         #[cfg(feature = "sim")]
         if let Self::Sim(socket) = self {
-            return socket.limit_unsent_bytes(UNSENT_BYTES_MAX as usize);
+            return socket.limit_unsent_bytes(limit.bytes() as usize);
         }
         // A Unix socket refuses the option. Its buffer is small anyway.
         #[cfg(target_os = "linux")]
-        let _ = SockRef::from(self.socket()).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+        let _ = SockRef::from(self.socket()).set_tcp_notsent_lowat(limit.bytes());
         #[cfg(not(target_os = "linux"))]
-        let _ = UNSENT_BYTES_MAX;
+        let _ = limit.bytes();
     }
 
     /// Makes the connection end if the peer's machine has gone.

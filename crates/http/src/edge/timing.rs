@@ -7,6 +7,7 @@
 //! A written byte is not delivered yet. Two kernels hold it on its way:
 //!
 //! - This kernel holds little ([`ConnectionClock::limit_unsent_bytes`]), so a write succeeds soon after the client reads.
+//!   It holds more only for a client that has read much and fast ([`ConnectionClock::adapt_unsent_limit`]).
 //! - The client and its kernel may hold megabytes, and nothing shows how fast they are read
 //!   ([`ConnectionClock::allow_reading`]). A client that has taken a burst pauses meanwhile. Over HTTP/2, pings and the end
 //!   of the connection wait behind those bytes.
@@ -17,6 +18,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use ringway_net::edge::Transport;
+use ringway_net::socket::UnsentLimit;
 use tokio::time::Instant;
 
 use super::options::EdgeOptions;
@@ -34,6 +36,8 @@ const UNREAD_BYTES_TIME: Duration = READING_TIME_PER_BYTE.saturating_mul(512 << 
 const BURST_TIME_MAX: Duration = Duration::from_secs(90);
 /// A shorter limit for a pause than this, the default, says that the operator wants quick cuts. A burst adds nothing to it.
 const PATIENT_LIMIT_MIN: Duration = Duration::from_secs(30);
+/// A client for which one write has waited this long is slow.
+const SLOW_WRITE_TIME: Duration = Duration::from_millis(100);
 
 /// How long each kind of waiting may last.
 #[derive(Debug, Clone, Copy)]
@@ -75,7 +79,9 @@ pub(crate) struct ConnectionClock {
     write_blocked_since: Cell<Option<Instant>>,
     /// Bytes have arrived since the last [`ConnectionClock::take_received`].
     has_received: Cell<bool>,
-    has_unsent_limit: Cell<bool>,
+    unsent_limit: Cell<Option<UnsentLimit>>,
+    /// A write has waited for [`SLOW_WRITE_TIME`].
+    is_slow: Cell<bool>,
     /// When a slow reader has read all that was sent. `None` if the client gets no time for that.
     read_by: Cell<Option<Instant>>,
     /// When a long body last moved, in either direction.
@@ -94,7 +100,8 @@ impl ConnectionClock {
             wait_state: Cell::new(if http2 { WaitState::Idle(now) } else { WaitState::Head(now) }),
             write_blocked_since: Cell::new(None),
             has_received: Cell::new(false),
-            has_unsent_limit: Cell::new(false),
+            unsent_limit: Cell::new(None),
+            is_slow: Cell::new(false),
             read_by: Cell::new(None),
             active_at: Cell::new(None),
             client_pause: Cell::new(None),
@@ -193,8 +200,29 @@ impl ConnectionClock {
     /// Makes the connection's writes follow the client's reads. *Cost*: one system call for each connection.
     #[inline]
     pub(crate) fn limit_unsent_bytes(&self, stream: &impl Transport) {
-        if !self.has_unsent_limit.replace(true) {
-            stream.limit_unsent_bytes();
+        self.set_unsent_limit(stream, UnsentLimit::Narrow);
+    }
+
+    /// [`Self::limit_unsent_bytes`] for a write inside a response, with the limit that suits the client.
+    pub(crate) fn adapt_unsent_limit(&self, stream: &impl Transport, listener_limit: Duration) {
+        self.set_unsent_limit(stream, self.suitable_unsent_limit(clock::now(), listener_limit));
+    }
+
+    /// The wide limit makes the steps longer in which a client's progress shows. So a client gets it only while a pause
+    /// would get all of [`BURST_TIME_MAX`], which covers the longest step at 5 kB/s.
+    fn suitable_unsent_limit(&self, now: Instant, listener_limit: Duration) -> UnsentLimit {
+        let pause_max = match self.client_pause.get() {
+            Some(ClientPause::Limit(limit)) => limit,
+            Some(ClientPause::Buffering) | None => listener_limit,
+        };
+        let has_burst_time = self.after_burst(now, pause_max) == now + BURST_TIME_MAX;
+        if has_burst_time && !self.is_slow.get() { UnsentLimit::Wide } else { UnsentLimit::Narrow }
+    }
+
+    #[inline]
+    fn set_unsent_limit(&self, stream: &impl Transport, limit: UnsentLimit) {
+        if self.unsent_limit.replace(Some(limit)) != Some(limit) {
+            stream.limit_unsent_bytes(limit);
         }
     }
 
@@ -244,8 +272,16 @@ impl ConnectionClock {
     pub(crate) fn record_write<T>(&self, outcome: &Poll<T>) {
         match (outcome, self.write_blocked_since.get()) {
             (Poll::Pending, None) => self.write_blocked_since.set(Some(Instant::now())),
-            (Poll::Ready(_), Some(_)) => self.write_blocked_since.set(None),
+            (Poll::Ready(_), Some(since)) => self.end_write_wait(since),
             _ => {}
+        }
+    }
+
+    #[cold]
+    fn end_write_wait(&self, since: Instant) {
+        self.write_blocked_since.set(None);
+        if since.elapsed() >= SLOW_WRITE_TIME {
+            self.is_slow.set(true);
         }
     }
 }
@@ -319,6 +355,56 @@ mod tests {
             let limits = ConnectionTimeouts { body: Duration::from_secs(limit), ..LIMITS };
             let (deadline, _) = clock.next_timeout(&limits).unwrap();
             assert_eq!((deadline - Instant::now()).as_secs(), expected, "{bytes} bytes");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn wide_unsent_limit_needs_a_burst_and_patient_limits_and_no_slow_write() {
+        for (bytes, listener_limit, route_limit, wait_ms, expected) in [
+            (2_000_000, 30, None, 99, UnsentLimit::Wide),
+            (2_000_000, 5, Some(60), 0, UnsentLimit::Wide),
+            (1_000_000, 30, None, 0, UnsentLimit::Narrow),
+            (2_000_000, 29, None, 0, UnsentLimit::Narrow),
+            (2_000_000, 30, Some(29), 0, UnsentLimit::Narrow),
+            (2_000_000, 30, None, 100, UnsentLimit::Narrow),
+        ] {
+            let clock = ConnectionClock::new(false);
+            clock.set_client_pause(route_limit.map(Duration::from_secs).map(ClientPause::Limit));
+            clock.allow_reading(bytes);
+            clock.record_write::<()>(&Poll::Pending);
+            tokio::time::advance(Duration::from_millis(wait_ms)).await;
+            clock.record_write(&Poll::Ready(()));
+            let limit = clock.suitable_unsent_limit(Instant::now(), Duration::from_secs(listener_limit));
+            assert_eq!(limit, expected, "{bytes} bytes, {listener_limit} s, {route_limit:?}, {wait_ms} ms");
+        }
+    }
+
+    /// The kernel of this model takes whole segments while it is below the limit, and wakes the writer at half of it.
+    #[tokio::test(start_paused = true)]
+    async fn client_that_slows_down_to_5_kb_per_second_after_any_burst_is_not_cut() {
+        const SEGMENT: usize = 64 << 10;
+        for burst in (0..4 << 20).step_by(100_000) {
+            let clock = ConnectionClock::new(false);
+            clock.request_begun();
+            let mut unsent = 0;
+            let mut read = 0;
+            while read < burst + (2 << 20) {
+                let limit = clock.suitable_unsent_limit(Instant::now(), LIMITS.body).bytes() as usize;
+                if unsent < limit {
+                    unsent += SEGMENT;
+                    clock.record_write(&Poll::Ready(()));
+                    clock.allow_reading(SEGMENT);
+                    continue;
+                }
+                clock.record_write::<()>(&Poll::Pending);
+                let (deadline, _) = clock.next_timeout(&LIMITS).unwrap();
+                let step = unsent - (limit / 2 - 1);
+                let rate = if read < burst { 100e6 } else { 5e3 };
+                tokio::time::advance(Duration::from_secs_f64(step as f64 / rate)).await;
+                assert!(Instant::now() < deadline, "cut at byte {read} after a burst of {burst}");
+                unsent -= step;
+                read += step;
+            }
         }
     }
 

@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncWrite, Ready};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
-use crate::socket::{PeerWatch, TlsSocket};
+use crate::socket::{PeerWatch, TlsSocket, UnsentLimit};
 use crate::stream::Stream;
 use crate::tls::ClientCertificate;
 
@@ -40,8 +40,8 @@ pub trait Transport: AsyncRead + AsyncWrite + Unpin + 'static {
     /// Makes the stream end if the client's machine has gone, if it supports that.
     fn watch_client(&self) {}
 
-    /// Makes writes follow the client's reads closely, if the stream has a large buffer. *Cost*: one system call.
-    fn limit_unsent_bytes(&self) {}
+    /// Limits the bytes that the stream holds, if it has a large buffer. *Cost*: one system call.
+    fn limit_unsent_bytes(&self, _limit: UnsentLimit) {}
 
     /// What is known of the stream without a read, such as a close behind unread bytes.
     fn readiness(&self) -> Ready {
@@ -89,8 +89,8 @@ impl Transport for ClientStream {
         self.watch(PeerWatch::CLIENT);
     }
 
-    fn limit_unsent_bytes(&self) {
-        Self::limit_unsent_bytes(self);
+    fn limit_unsent_bytes(&self, limit: UnsentLimit) {
+        Self::limit_unsent_bytes(self, limit);
     }
 
     fn readiness(&self) -> Ready {

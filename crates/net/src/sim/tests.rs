@@ -138,7 +138,7 @@ async fn limit_of_unsent_bytes_keeps_the_writer_close_to_its_reader() {
     model.set_receive_buffer(128 << 10);
     writers.push(Stream::Sim(Socket::connect(address).await.unwrap()));
     for mut writer in writers.into_iter().skip(usize::from(!cfg!(target_os = "linux"))) {
-        writer.limit_unsent_bytes();
+        writer.limit_unsent_bytes(crate::socket::UnsentLimit::Narrow);
         let written = fill(&mut writer).await;
         assert!((128 << 10..512 << 10).contains(&written), "{written} bytes");
     }

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::buffers::{BUFFER_BYTES, PooledBuffer};
 use crate::clock;
 use crate::counters::{NodeConnectionCounters, UpstreamConnectionGuard};
-use crate::socket::{PeerWatch, is_silent};
+use crate::socket::{PeerWatch, UnsentLimit, is_silent};
 use crate::splice::{SPLICED_BYTES_MIN, SplicedBytes};
 use crate::upstream::pool::NodePool;
 use crate::upstream::stream::NodeStream;
@@ -250,7 +250,7 @@ impl ConnectionLease {
     pub fn limit_unsent_bytes(&mut self) {
         if !self.connection.has_unsent_limit {
             self.connection.has_unsent_limit = true;
-            self.connection.stream.limit_unsent_bytes();
+            self.connection.stream.limit_unsent_bytes(UnsentLimit::Narrow);
         }
     }
 

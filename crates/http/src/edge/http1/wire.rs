@@ -273,7 +273,7 @@ impl<T: Transport> Http1Wire<T> {
 
     /// Writes a part of the slices, at least one byte. They belong to a response that is long, or not complete yet.
     pub(super) fn poll_write(&self, cx: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
-        self.limit_unsent_bytes();
+        self.adapt_unsent_limit();
         let outcome = self.state.borrow_mut().poll_write(cx, slices);
         self.record_long_write(&outcome, 0);
         outcome
@@ -283,6 +283,12 @@ impl<T: Transport> Http1Wire<T> {
     pub(super) fn limit_unsent_bytes(&self) {
         if let Some(stream) = &self.state.borrow().stream {
             self.clock.limit_unsent_bytes(stream);
+        }
+    }
+
+    fn adapt_unsent_limit(&self) {
+        if let Some(stream) = &self.state.borrow().stream {
+            self.clock.adapt_unsent_limit(stream, self.policy.pause_max);
         }
     }
 
@@ -305,7 +311,7 @@ impl<T: Transport> Http1Wire<T> {
         before: [&[u8]; 2],
         spliced: &mut SplicedBytes,
     ) -> Poll<io::Result<usize>> {
-        self.limit_unsent_bytes();
+        self.adapt_unsent_limit();
         let state = &mut *self.state.borrow_mut();
         if let Some(sent_ahead @ 1..) = state.half_closed.as_deref_mut().map(HalfClosedClient::begin_output) {
             return Poll::Ready(Ok(sent_ahead));
