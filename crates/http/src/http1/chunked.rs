@@ -16,6 +16,9 @@ const TRAILER_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of fields in a trailer section.
 const TRAILER_FIELDS_MAX: usize = 64;
 
+/// Chunks are joined if more bytes than this have arrived together. Fewer may be events, which keep their own chunks.
+const SEPARATE_BYTES_MAX: usize = buffers::BUFFER_BYTES;
+
 /// The chunk that ends a body without trailers.
 pub(crate) const LAST_CHUNK: &[u8] = b"0\r\n\r\n";
 /// Follows the data of every chunk.
@@ -60,7 +63,7 @@ pub(crate) enum DecodedChunk {
 }
 
 /// Decodes one chunked body, however its bytes are split.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 pub(crate) struct ChunkedDecoder {
     state: ChunkedState,
     extension_bytes: usize,
@@ -99,8 +102,8 @@ impl ChunkedDecoder {
     ///
     /// *Errors*: [`ChunkError`]. The body and its connection are unusable.
     ///
-    /// *Cost*: that of [`buffers::take_front`] for the data. If nothing was taken, `buffer` holds an incomplete size
-    /// line or trailer section, both of limited length.
+    /// *Cost*: that of [`buffers::take_front`] for the data, and a move of joined chunks. If nothing was taken, `buffer`
+    /// holds an incomplete size line or trailer section, both of limited length.
     pub(crate) fn decode(&mut self, buffer: &mut BytesMut) -> Result<DecodedChunk, ChunkError> {
         loop {
             match self.state {
@@ -113,13 +116,12 @@ impl ChunkedDecoder {
                         ChunkedState::Data(size)
                     };
                 }
+                ChunkedState::Data(_) if buffer.is_empty() => return Ok(DecodedChunk::More),
                 ChunkedState::Data(left) => {
-                    let count = usize::try_from(left).map_or(buffer.len(), |left| left.min(buffer.len()));
-                    if count == 0 {
-                        return Ok(DecodedChunk::More);
+                    let count = self.pass_data(left, buffer.len());
+                    if buffer.len() > SEPARATE_BYTES_MAX {
+                        return Ok(DecodedChunk::Data(self.take_joined(buffer, count)));
                     }
-                    let left = left - count as u64;
-                    self.state = if left == 0 { ChunkedState::DataEnd } else { ChunkedState::Data(left) };
                     return Ok(DecodedChunk::Data(buffers::take_front(buffer, count)));
                 }
                 ChunkedState::DataEnd => {
@@ -153,6 +155,36 @@ impl ChunkedDecoder {
             self.state = ChunkedState::Ended;
         }
         self.state == ChunkedState::Ended
+    }
+
+    /// Goes past those of a chunk's `left` bytes that are `available`. Returns their number.
+    fn pass_data(&mut self, left: u64, available: usize) -> usize {
+        let count = usize::try_from(left).map_or(available, |left| left.min(available));
+        let left = left - count as u64;
+        self.state = if left == 0 { ChunkedState::DataEnd } else { ChunkedState::Data(left) };
+        count
+    }
+
+    /// Takes the first `count` bytes together with the data of the chunks that follow them. Each piece of a body costs a
+    /// write, which is much more than the move of its bytes. An end or an error is left to [`Self::decode`].
+    #[inline(never)]
+    fn take_joined(&mut self, buffer: &mut BytesMut, count: usize) -> Bytes {
+        let mut joined = count;
+        let mut passed = count;
+        while let Some(rest) = buffer[passed..].strip_prefix(CHUNK_END) {
+            // The copy keeps the extensions of a line that is left from counting twice.
+            let mut ahead = *self;
+            let Ok(Some((size @ 1.., line))) = ahead.size_line(rest) else { break };
+            *self = ahead;
+            let start = passed + CHUNK_END.len() + line;
+            let count = self.pass_data(size, buffer.len() - start);
+            passed = start + count;
+            buffer.copy_within(start..passed, joined);
+            joined += count;
+        }
+        let data = buffers::take_front(buffer, joined);
+        buffer.advance(passed - joined);
+        data
     }
 
     /// The size of the next chunk and the length of its size line. `None` until the line is complete.
@@ -551,7 +583,46 @@ mod tests {
         assert_eq!(&largest[..], b"ffffffffffffffff\r\n");
     }
 
+    #[test]
+    fn chunks_are_joined_only_if_many_bytes_arrive_together() {
+        let chunk = [b"400\r\n".as_slice(), &[b'x'; 0x400], CHUNK_END].concat();
+        for (chunks, expected) in [(4, 0x400), (64, 64 * 0x400)] {
+            let mut buffer = BytesMut::from(&chunk.repeat(chunks)[..]);
+            let first = ChunkedDecoder::new().decode(&mut buffer);
+            assert_eq!(first, Ok(DecodedChunk::Data(vec![b'x'; expected].into())), "{chunks} chunks");
+        }
+    }
+
+    #[test]
+    fn extension_of_the_last_chunk_counts_once_behind_joined_chunks() {
+        let line = |size: &str| format!("{size};{}\r\n", "x".repeat(999));
+        let chunk = format!("{}{}\r\n", line("400"), "a".repeat(0x400));
+        let body = chunk.repeat(EXTENSION_BYTES_MAX / 1_000 - 1) + &line("0") + "\r\n";
+        assert!(matches!(whole(body.as_bytes()), Some(Ok(_))));
+    }
+
+    /// A chunk whose bytes differ, so that a wrong move shows.
+    fn long_chunk((size, seed): (usize, u8)) -> Vec<u8> {
+        let data = (0..size).map(|at| (at % 251) as u8 ^ seed);
+        format!("{size:x}\r\n").bytes().chain(data).chain(*b"\r\n").collect()
+    }
+
     proptest! {
+        /// Pieces of 1,000 bytes are never joined.
+        #[test]
+        fn joined_chunks_decode_like_separate_ones(
+            parts in prop::collection::vec(prop_oneof![
+                20 => (1usize..20_000, any::<u8>()).prop_map(long_chunk),
+                4 => Just(b"3;a=b\r\nabc\r\n".to_vec()),
+                1 => Just(b"0\r\nx: y\r\n\r\n".to_vec()),
+                1 => prop::collection::vec(any::<u8>(), 0..4),
+            ], 0..12),
+            pieces in prop::collection::vec(1usize..70_000, 1..5),
+        ) {
+            let input = [parts.concat().as_slice(), LAST_CHUNK].concat();
+            prop_assert!(decode(&input, &pieces) == decode(&input, &[1_000]));
+        }
+
         /// The result is the same for every way to split the input, valid or not.
         #[test]
         fn chunked_decoding_does_not_depend_on_how_input_is_split(

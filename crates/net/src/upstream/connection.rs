@@ -23,7 +23,7 @@ use crate::upstream::stream::NodeStream;
 
 /// Minimum buffer space for a read.
 const READ_BYTES_MIN: usize = 4 << 10;
-/// Buffer space for the next read after one that filled its buffer: the response is probably long.
+/// Minimum buffer space for the next read after one that filled its buffer: the response is probably long.
 const READ_BYTES_LONG: usize = 64 << 10;
 
 /// One connection to a node. Dropping it closes the socket.
@@ -169,7 +169,11 @@ impl ConnectionLease {
             input.release_if_empty();
             return Poll::Pending;
         }
-        input.ensure(if self.has_filled_buffer { READ_BYTES_LONG } else { READ_BYTES_MIN });
+        if self.has_filled_buffer {
+            prepare_long_read(input);
+        } else {
+            input.ensure(READ_BYTES_MIN);
+        }
         let capacity = input.capacity() - input.len();
         let polled = self.connection.stream.poll_read(cx, input);
         match &polled {
@@ -223,6 +227,12 @@ impl ConnectionLease {
     #[must_use]
     pub fn is_silent(&self) -> bool {
         self.connection.stream.plain_socket().is_some_and(is_silent)
+    }
+
+    /// Whether the runtime has heard that the backend has closed its sending side. *Cost*: no system call.
+    #[must_use]
+    pub fn has_backend_closed(&self) -> bool {
+        self.connection.stream.readiness().is_read_closed()
     }
 
     /// Counts a response that the node broke off.
@@ -324,6 +334,17 @@ impl ConnectionLease {
     fn counters(&self) -> &NodeConnectionCounters {
         self.connection.count_guard.metrics_guard.counters()
     }
+}
+
+/// Makes space for the read after one that filled its buffer. The space is a long buffer, if one is free.
+#[inline(never)]
+fn prepare_long_read(input: &mut PooledBuffer) {
+    if input.is_empty() {
+        // The old memory may be the long buffer that is likeliest to be in the CPU's cache.
+        *input = PooledBuffer::none();
+        *input = PooledBuffer::take_long().unwrap_or_default();
+    }
+    input.ensure(READ_BYTES_LONG);
 }
 
 impl AsyncRead for ConnectionLease {
