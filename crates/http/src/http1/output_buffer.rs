@@ -59,6 +59,15 @@ impl OutputBuffer {
         }
     }
 
+    /// Makes space for `additional` bytes, which need not fit into pooled memory. That memory returns to its pool.
+    pub(crate) fn reserve_long(&mut self, additional: usize) {
+        if self.bytes.capacity() - self.bytes.len() < additional {
+            let mut bytes = Vec::with_capacity(self.len() + additional);
+            bytes.extend_from_slice(self);
+            *self = Self { bytes, sent: 0 };
+        }
+    }
+
     /// Appends `piece`.
     #[inline]
     pub fn put(&mut self, piece: &[u8]) {

@@ -39,9 +39,12 @@ const GROWING_STREAMS_MAX: usize = 2;
 /// Unread bytes of isolated streams that take nothing from the connection's window. With that window, they bound the memory
 /// of a connection to 40 MiB, however many streams it has.
 const ISOLATED_BYTES_MAX: usize = 34 << 20;
-/// Limit for output that the client has not accepted yet. Above this size no more DATA is queued, and no more input is
-/// read.
+/// Limit for output that the client has not accepted yet. Above this size no more input is read, and no stream begins to
+/// queue DATA.
 const OUT_BYTES_MAX: usize = 16 << 10;
+/// A long piece of a body fills the output up to this size. With the bytes that TLS adds, it fits into one of the
+/// kernel's packets of 64 KiB.
+const LONG_OUT_BYTES_MAX: usize = 64_000;
 /// Maximum number of streams that a client may open and reset in one turn before their tasks were polled. One more ends
 /// the connection (rapid reset, CVE-2023-44487).
 const RAPID_RESETS_MAX: u32 = 20;

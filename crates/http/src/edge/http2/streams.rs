@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::task::Waker;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use http::HeaderMap;
 use tokio::time::Instant;
 
@@ -14,6 +14,9 @@ use crate::http2::window::ReceiveWindow;
 const RESET_IDS_MAX: usize = 1_024;
 /// Pieces of a body up to this size are joined, because each piece takes some 32 bytes besides its data.
 const JOINED_PIECE_BYTES_MAX: usize = 256;
+/// The reader of a long body gets up to this much at once. More than a quarter of a stream's first window would make a slow
+/// reader look like one that keeps up, and the window would grow.
+const LONG_PIECE_BYTES_MAX: usize = 64 << 10;
 
 /// A stream's id: odd, and higher than all earlier ones.
 pub(super) type StreamId = u32;
@@ -95,6 +98,26 @@ impl Http2Upload {
             }
             _ => self.pieces.push_back(piece),
         }
+    }
+
+    /// Copies the first pieces into one. Each piece costs a write, which is much more than its copy.
+    pub(super) fn join_pieces(&mut self) {
+        let mut count = 0;
+        let mut length = 0;
+        while let Some(piece) = self.pieces.get(count)
+            && length + piece.len() <= LONG_PIECE_BYTES_MAX
+        {
+            count += 1;
+            length += piece.len();
+        }
+        if count < 2 {
+            return;
+        }
+        let mut joined = BytesMut::with_capacity(length);
+        for piece in self.pieces.drain(..count) {
+            joined.extend_from_slice(&piece);
+        }
+        self.pieces.push_front(joined.freeze());
     }
 
     /// Wakes the reader: a piece has arrived, or the body has ended.

@@ -250,7 +250,7 @@ impl<T: Transport> Http2Wire<T> {
         stream.get_mut(id).map(|stream| register_waker(&mut stream.task, cx)).is_some()
     }
 
-    /// Sends DATA, at most one frame per call. Ready when all of `data` has been queued and there is space for more.
+    /// Sends DATA, at most 64 KiB per call. Ready when all of `data` has been queued and there is space for more.
     /// Otherwise the task that [`Http2Wire::is_open`] registered is woken when the client accepts more.
     ///
     /// *Errors*: the stream has ended.
@@ -318,7 +318,9 @@ impl<T: Transport> Http2WireState<T> {
             self.clock.record_write(&Poll::Ready(()));
             self.session.out.advance(written);
             if self.new_data_bytes > 0 {
-                self.clock.allow_reading(std::mem::take(&mut self.new_data_bytes));
+                let data_bytes = self.new_data_bytes.min(written);
+                self.new_data_bytes -= data_bytes;
+                self.clock.allow_reading(data_bytes);
             }
         }
         self.session.out.release_if_empty();
@@ -392,6 +394,10 @@ impl<T: Transport> BodySource for Http2Wire<T> {
             state.wake_connection();
         }
         polled.map(|frame| frame.map(|frame| frame.map_err(Into::into)))
+    }
+
+    fn prepare_long_read(&self, request: u64) {
+        self.state.borrow_mut().session.join_upload(request as StreamId);
     }
 
     fn remaining_size(&self, request: u64) -> Option<SizeHint> {

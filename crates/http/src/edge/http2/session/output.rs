@@ -8,12 +8,13 @@ use http_body::{Frame, SizeHint};
 use ringway_net::edge::tasks::register_waker;
 
 use super::{
-    ConnectionFault, GOAWAY_PING, Http2Session, KEEP_ALIVE_PING, OUT_BYTES_MAX, ShutdownStage, fault,
+    ConnectionFault, GOAWAY_PING, Http2Session, KEEP_ALIVE_PING, LONG_OUT_BYTES_MAX, OUT_BYTES_MAX,
+    ShutdownStage, fault,
 };
 use crate::body::client::RequestEnded;
 use crate::edge::http2::streams::{Http2Stream, StreamId};
 use crate::http1::output_buffer::OutputBuffer;
-use crate::http2::frame::{Http2ErrorCode, PAYLOAD_BYTES_MAX, flag, kind, setting};
+use crate::http2::frame::{HEAD_BYTES, Http2ErrorCode, PAYLOAD_BYTES_MAX, flag, kind, setting};
 use crate::http2::hpack;
 
 /// Maximum number of streams that this side resets because of a client's errors. One more ends the connection
@@ -30,7 +31,7 @@ impl DataPayload for BytesMut {}
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::edge::http2) enum DataOutcome {
     Whole,
-    /// One frame was sent. Other streams may send next.
+    /// The output or a window is full. Other streams may send next.
     Part,
     /// The client accepts no data at the moment, or too much output is queued.
     Nothing,
@@ -134,7 +135,7 @@ impl Http2Session {
         self.out.put_block(id, block, ends_stream, std::mem::take(&mut self.is_first_field_block));
     }
 
-    /// Sends one DATA frame off the front of `data`. `is_last`: `data` is the end of the body.
+    /// Sends DATA off the front of `data`. `is_last`: `data` is the end of the body.
     pub(in crate::edge::http2) fn put_data(
         &mut self,
         id: StreamId,
@@ -142,15 +143,26 @@ impl Http2Session {
         is_last: bool,
     ) -> DataOutcome {
         let Some(stream) = self.streams.get_mut(id) else { return DataOutcome::Gone };
-        let window = stream.send_window.min(self.send_window).clamp(0, PAYLOAD_BYTES_MAX as i64) as usize;
-        let length = data.len().min(window);
+        let window = stream.send_window.min(self.send_window).max(0) as usize;
+        let mut length = data.len().min(window);
         if !data.is_empty() && (length == 0 || self.out.len() >= OUT_BYTES_MAX) {
             return DataOutcome::Nothing;
+        }
+        if length > PAYLOAD_BYTES_MAX {
+            let room = LONG_OUT_BYTES_MAX - self.out.len();
+            let heads = HEAD_BYTES * room.div_ceil(PAYLOAD_BYTES_MAX);
+            length = length.min(room - heads);
+            self.out.reserve_long(length + heads);
         }
         let is_whole = length == data.len();
         stream.is_response_sent = is_whole && is_last;
         stream.send_window -= length as i64;
         self.send_window -= length as i64;
+        while length > PAYLOAD_BYTES_MAX {
+            self.out.put_frame(kind::DATA, 0, id, &data[..PAYLOAD_BYTES_MAX]);
+            data.advance(PAYLOAD_BYTES_MAX);
+            length -= PAYLOAD_BYTES_MAX;
+        }
         let flags = if stream.is_response_sent { flag::END_STREAM } else { 0 };
         self.out.put_frame(kind::DATA, flags, id, &data[..length]);
         data.advance(length);
@@ -242,6 +254,13 @@ impl Http2Session {
             self.put_block(id, &block, false);
         }
         Poll::Pending
+    }
+
+    /// [`Http2Upload::join_pieces`](crate::edge::http2::streams::Http2Upload::join_pieces).
+    pub(in crate::edge::http2) fn join_upload(&mut self, id: StreamId) {
+        if let Some(upload) = self.streams.get_mut(id).and_then(|stream| stream.upload.as_mut()) {
+            upload.join_pieces();
+        }
     }
 
     /// Size of the unread part of the body. `None` when the body has been read to its end.

@@ -448,6 +448,55 @@ fn http2_receive_window_grows_while_the_body_reader_keeps_up() {
 }
 
 #[test]
+fn joined_pieces_of_an_upload_keep_their_order_and_widen_no_window_of_a_slow_reader() {
+    let mut talk = Talk::after_prefaces();
+    talk.say(&put(1, &[])).unwrap();
+    let sent: Vec<u8> = (0..STREAM_WINDOW_BYTES).map(|at| (at % 251) as u8).collect();
+    for piece in sent.chunks(PAYLOAD_BYTES_MAX) {
+        talk.say(&frame(kind::DATA, 0, 1, piece)).unwrap();
+    }
+    for expected in sent.chunks(64 << 10).take(2) {
+        talk.session.join_upload(1);
+        let Poll::Ready(Some(Ok(piece))) = talk.read(1) else { panic!("no piece") };
+        assert!(piece.into_data().unwrap() == expected);
+    }
+    assert_eq!(talk.sent_frames(), [window_update(1, STREAM_WINDOW_BYTES / 2)]);
+}
+
+proptest! {
+    #[test]
+    fn long_response_respects_the_frame_size_the_windows_and_the_output_limit(
+        length in 1usize..200_000,
+        grants in prop::collection::vec(1_000u32..150_000, 1..4),
+    ) {
+        let mut talk = Talk::after_prefaces();
+        talk.say(&get(1)).unwrap();
+        let whole: Bytes = (0..length).map(|at| (at % 251) as u8).collect();
+        let mut rest = whole.clone();
+        let mut received = Vec::new();
+        let mut granted = WINDOW_BYTES as usize;
+        for grant in grants.iter().cycle() {
+            let outcome = talk.session.put_data(1, &mut rest, true);
+            prop_assert!(talk.session.out.len() <= LONG_OUT_BYTES_MAX);
+            for (_, flags, _, payload) in talk.sent_frames() {
+                prop_assert!((1..=PAYLOAD_BYTES_MAX).contains(&payload.len()));
+                received.extend(payload);
+                prop_assert_eq!(flags == flag::END_STREAM, received.len() == length);
+            }
+            prop_assert!(received.len() <= granted);
+            if outcome == DataOutcome::Whole {
+                break;
+            }
+            for stream in [0, 1] {
+                talk.say(&frame(kind::WINDOW_UPDATE, 0, stream, &grant.to_be_bytes())).unwrap();
+            }
+            granted += *grant as usize;
+        }
+        prop_assert!(received == whole);
+    }
+}
+
+#[test]
 fn http2_100_continue_is_sent_once_when_the_body_is_read() {
     let mut talk = Talk::after_prefaces();
     let expects = [("expect", "100-continue")];
@@ -481,15 +530,13 @@ fn http2_responses_respect_the_client_windows_and_frame_size() {
     assert_eq!(talk.session.put_data(1, &mut body, true), DataOutcome::Nothing);
     talk.say(&window(1 << 20)).unwrap();
     talk.sent_frames();
-    assert_eq!(talk.session.put_data(1, &mut body, true), DataOutcome::Part);
+    assert_eq!(talk.session.put_data(1, &mut body.split_to(20_000), false), DataOutcome::Whole);
     assert_eq!(talk.session.put_data(1, &mut body, true), DataOutcome::Nothing, "so much waits to be sent");
     assert!(!talk.session.accepts_input());
     assert_eq!(talk.sent_frames()[0].3.len(), PAYLOAD_BYTES_MAX);
-    assert_eq!(talk.session.put_data(1, &mut body, true), DataOutcome::Part);
-    talk.sent_frames();
-    let rest = body.len();
+    let rest = body.len() - PAYLOAD_BYTES_MAX;
     assert_eq!(talk.session.put_data(1, &mut body, true), DataOutcome::Whole);
-    assert_eq!(talk.sent_frames(), [(kind::DATA, flag::END_STREAM, 1, vec![b'a'; rest])]);
+    assert_eq!(talk.sent_frames()[1], (kind::DATA, flag::END_STREAM, 1, vec![b'a'; rest]));
     talk.session.finish(1);
     assert_eq!(talk.session.put_data(1, &mut body, true), DataOutcome::Gone);
 
