@@ -9,27 +9,30 @@ use bytes::Buf as _;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-use crate::buffers::{BUFFER_BYTES, PooledBuffer};
+use crate::buffers::PooledBuffer;
 use crate::tls::TrustSignal;
+
+/// A read of this many bytes shows a long message. rustls asks for no more while its buffer is small.
+const LONG_READ_BYTES_MIN: usize = 4 << 10;
 
 /// A socket that reads ahead inside long messages, and sends a single slice with a plain write.
 ///
-/// rustls reads one record at most, and the kernel may acknowledge each read. rustls also uses vectored writes, mostly of
-/// a single record. For a list of one slice the kernel takes 0.2 µs more than for a plain write.
+/// rustls reads a full record in up to five parts, and the kernel may acknowledge each read. rustls also uses vectored
+/// writes, mostly of a single record. For a list of one slice the kernel takes 0.2 µs more than for a plain write.
 #[derive(Debug)]
 pub struct TlsSocket<T> {
     pub(crate) socket: T,
     /// Bytes that rustls has not taken yet. Without bytes it has no memory.
     ahead: PooledBuffer,
-    /// Number of bytes that were read since the socket was last empty.
-    burst_bytes: usize,
+    /// The last read from the socket returned at least [`LONG_READ_BYTES_MIN`].
+    is_in_long_message: bool,
     /// Set if the peer is a client with a certificate.
     pub(crate) trust: Option<Arc<TrustSignal>>,
 }
 
 impl<T> TlsSocket<T> {
     pub(crate) fn new(socket: T) -> Self {
-        Self { socket, ahead: PooledBuffer::none(), burst_bytes: 0, trust: None }
+        Self { socket, ahead: PooledBuffer::none(), is_in_long_message: false, trust: None }
     }
 
     /// Fails once the client is no longer trusted. Every protocol then ends the connection like a broken one.
@@ -58,11 +61,10 @@ impl<T: AsyncRead + Unpin> TlsSocket<T> {
     /// Fills `ahead`, if a long buffer is free.
     #[inline(never)]
     fn poll_read_ahead(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.burst_bytes = 0;
         if let Some(mut ahead) = PooledBuffer::take_long()
             && let count @ 1.. = ready!(pin!(self.socket.read_buf(&mut *ahead)).poll(cx))?
         {
-            self.burst_bytes = if count == ahead.capacity() { count } else { 0 };
+            self.is_in_long_message = count >= LONG_READ_BYTES_MIN;
             self.ahead = ahead;
         }
         Poll::Ready(Ok(()))
@@ -76,7 +78,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for TlsSocket<T> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.check_trust(cx)?;
-        if self.burst_bytes > BUFFER_BYTES && !self.has_read_ahead() {
+        if self.is_in_long_message && !self.has_read_ahead() {
             ready!(self.poll_read_ahead(cx))?;
         }
         if self.has_read_ahead() {
@@ -85,7 +87,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for TlsSocket<T> {
         }
         let room = buf.remaining();
         let polled = Pin::new(&mut self.socket).poll_read(cx, buf);
-        self.burst_bytes = if buf.remaining() == 0 { self.burst_bytes + room } else { 0 };
+        self.is_in_long_message = room - buf.remaining() >= LONG_READ_BYTES_MIN;
         polled
     }
 }
@@ -137,6 +139,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for TlsSocket<T> {
 mod tests {
     use std::future::poll_fn;
 
+    use futures_util::FutureExt as _;
     use ringway_base::Rng;
     use tokio::io::{AsyncWriteExt as _, duplex};
 
@@ -156,7 +159,22 @@ mod tests {
                 has_read_ahead |= socket.has_read_ahead();
             }
             assert!(received == sent, "{length}");
-            assert_eq!((has_read_ahead, socket.ahead.capacity()), (length > BUFFER_BYTES, 0), "{length}");
+            assert_eq!(socket.ahead.capacity(), 0, "{length}");
+            assert!(has_read_ahead || length <= 16 << 10, "{length} bytes were read in small parts");
+        }
+    }
+
+    #[tokio::test]
+    async fn full_record_after_a_pause_takes_one_read_until_a_short_message_arrives() {
+        let (mut peer, socket) = duplex(1 << 20);
+        let mut socket = TlsSocket::new(socket);
+        let mut part = [0; LONG_READ_BYTES_MIN];
+        for (length, expected) in [(16 << 10, false), (16 << 10, true), (100, false), (16 << 10, false)] {
+            assert!(socket.read(&mut part).now_or_never().is_none(), "the socket is empty");
+            peer.write_all(&vec![0; length]).await.unwrap();
+            let count = socket.read(&mut part).await.unwrap();
+            assert_eq!(socket.has_read_ahead(), expected, "{length} bytes");
+            socket.read_exact(&mut vec![0; length - count]).await.unwrap();
         }
     }
 
