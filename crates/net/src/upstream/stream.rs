@@ -28,7 +28,7 @@ impl NodeStream {
             return crate::sim::Socket::connect(addr).await.map(Self::Sim);
         }
         let socket = TcpStream::connect(addr).await?;
-        if DescriptorLimits::of_process().is_exhausted_for_node(&socket) {
+        if DescriptorLimits::recent().is_exhausted_for_node(&socket) {
             return Err(io::ErrorKind::QuotaExceeded.into());
         }
         // Small requests must not wait for the acknowledgement of the previous one. Without this, they are only slower.

@@ -243,6 +243,31 @@ fn generated_pipelined_bodies_arrive_unchanged_and_are_counted() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn closing_backend_gets_a_reset_only_after_its_own_close_and_never_after_a_body() {
+    for (request, has_closed, expected) in [
+        (whole(GET, b""), true, Err(io::ErrorKind::ConnectionReset)),
+        (whole(GET, b""), false, Ok(0)),
+        (whole(PUT, b"value"), true, Ok(0)),
+    ] {
+        let bench = Bench::new(|_| {});
+        let mut client = End::client(&bench.proxy);
+        client.send(&request);
+        let mut backend = End::backend(&bench.listener);
+        backend.receive().unwrap();
+        // The response and the close leave in one segment.
+        SockRef::from(backend.socket()).set_tcp_cork(has_closed).unwrap();
+        backend.send(&whole(&format!("{OK}connection: close\r\n"), b"done"));
+        if has_closed {
+            backend.socket().shutdown(Shutdown::Write).unwrap();
+        }
+        assert_eq!(client.receive().as_deref(), Ok(&b"done"[..]));
+        let end = backend.0.read(&mut [0]).map_err(|error| error.kind());
+        assert_eq!(end, expected, "{}, closed: {has_closed}", String::from_utf8_lossy(&request[..3]));
+    }
+}
+
+#[test]
 fn response_that_breaks_off_is_incomplete_for_the_client() {
     let sent = noise(1 << 20);
     for (framing, how) in troubles() {
