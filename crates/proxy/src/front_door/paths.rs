@@ -203,8 +203,8 @@ fn paths_by(readings: &[&[Step]], sent: &str) -> BTreeSet<ReadPath> {
 /// of a route can leave a final line feed out.
 fn loosely(path: &str) -> String {
     let mut path = Cow::Borrowed(path);
-    if !leniently_decoded_bytes(path.as_bytes()).all(|byte| byte.is_ascii()) {
-        for (letter, ascii) in LETTERS_LIKE_ASCII {
+    for (letter, ascii) in LETTERS_LIKE_ASCII {
+        if path.contains(letter) {
             path = path.replace(letter, ascii).into();
         }
     }
