@@ -41,10 +41,10 @@ pub(crate) use install::bench_peer;
 pub(crate) use process::usable_cores;
 pub(crate) use training::train;
 
-/// Default number of rounds.
-const ROUNDS: u32 = 8;
+/// Default number of rounds. A shared machine changes its speed, so many short rounds say more than a few long ones.
+const ROUNDS: u32 = 20;
 /// Default seconds for each peer and row in a round.
-const SECONDS: f64 = 3.0;
+const SECONDS: f64 = 0.25;
 /// The page of a complete comparison.
 const PAGE: &str = "benches/RESULTS.md";
 
@@ -61,7 +61,7 @@ struct Options {
 
 /// `cargo xtask peers [--rounds N] [--seconds S] [--only ROW,ROW] [--peers NAME,NAME] [--before FILE]`.
 ///
-/// *Cost*: a complete comparison takes about 9 min for each round, and 5 min more. Building takes longer, once.
+/// *Cost*: a complete comparison takes about 90 s for each round, and 5 min more. Building takes longer, once.
 pub(crate) fn run(args: &[&str]) -> Result<()> {
     let options = Options::read(args)?;
     let machine = Machine::find(&prepare_dir()?)?;

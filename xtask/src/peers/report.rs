@@ -37,10 +37,13 @@ impl Circumstances {
         let model = cpus.lines().find_map(|line| line.strip_prefix("model name")).unwrap_or(": unknown");
         let cores = cpus.lines().filter(|line| line.starts_with("processor")).count();
         let system = run::capture("uname", &["-srm"])?;
+        // It decides how much of a long body's kernel time the proxy pays.
+        let congestion_control = fs::read_to_string("/proc/sys/net/ipv4/tcp_congestion_control")?;
+        let model = model.trim_start_matches([':', ' ', '\t']);
         Ok(Self {
             date: run::capture("date", &["-u", "+%Y-%m-%d %H:%M UTC"])?.trim().to_owned(),
             commit: format!("{}{changed}", git(&["rev-parse", "--short=12", "HEAD"])?.trim()),
-            machine: format!("{cores} × {}, {}", model.trim_start_matches([':', ' ', '\t']), system.trim()),
+            machine: format!("{cores} × {model}, {}, TCP with {}", system.trim(), congestion_control.trim()),
             versions: versions.clone(),
         })
     }
