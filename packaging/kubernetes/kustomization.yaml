@@ -16,4 +16,4 @@ configMapGenerator:
 images:
   - name: ringway
     newName: registry.example/ringway
-    newTag: 0.3.0
+    newTag: 0.4.0

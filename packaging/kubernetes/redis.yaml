@@ -62,7 +62,7 @@ spec:
           labelSelector: { matchLabels: { app.kubernetes.io/name: ringway-redis } }
       containers:
         - name: ringway
-          image: registry.example/ringway:0.3.0
+          image: registry.example/ringway:0.4.0
           args: [proxy, /etc/ringway/proxy.yaml]
           env:
             - name: CLIENTS_PASSWORD
