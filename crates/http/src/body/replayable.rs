@@ -449,11 +449,6 @@ impl http_body::Body for AttemptBody {
 }
 
 impl AttemptBody {
-    /// Whether the request has a body, however much of it has been read.
-    pub(crate) fn exists(&self) -> bool {
-        self.shared.is_some()
-    }
-
     /// Takes the next bytes from the client without a copy. `None`: poll for a frame.
     ///
     /// Spliced bytes cannot be sent again. So a body that still allows a retry is spliced only when more has arrived than

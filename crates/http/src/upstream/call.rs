@@ -265,21 +265,11 @@ impl UpstreamCall {
             return;
         }
         if !self.input.is_empty() || idle_max.is_zero() {
-            self.close();
+            self.lease.settle();
         } else if self.may_close_without_notice(status) {
             self.lease.release_after_error(idle_max);
         } else {
             self.lease.release(idle_max);
-        }
-    }
-
-    /// Ends the connection of a complete exchange, in order unless both sides are done with it. Then the reset saves a
-    /// packet, and leaves the backend no socket in `TIME_WAIT`.
-    #[inline(never)]
-    fn close(&mut self) {
-        // A backend may close its sending side, and read the body afterwards.
-        if self.upload.body().exists() || !self.lease.has_backend_closed() {
-            self.lease.settle();
         }
     }
 

@@ -229,12 +229,6 @@ impl ConnectionLease {
         self.connection.stream.plain_socket().is_some_and(is_silent)
     }
 
-    /// Whether the runtime has heard that the backend has closed its sending side. *Cost*: no system call.
-    #[must_use]
-    pub fn has_backend_closed(&self) -> bool {
-        self.connection.stream.readiness().is_read_closed()
-    }
-
     /// Counts a response that the node broke off.
     #[cold]
     pub fn count_broken_response(&self) {

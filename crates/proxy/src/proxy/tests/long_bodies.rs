@@ -242,28 +242,25 @@ fn generated_pipelined_bodies_arrive_unchanged_and_are_counted() {
     }
 }
 
+/// A reset would be cheaper, but it ends a Node.js process that has refused a WebSocket with `socket.end()`.
 #[test]
 #[cfg(target_os = "linux")]
-fn closing_backend_gets_a_reset_only_after_its_own_close_and_never_after_a_body() {
-    for (request, has_closed, expected) in [
-        (whole(GET, b""), true, Err(io::ErrorKind::ConnectionReset)),
-        (whole(GET, b""), false, Ok(0)),
-        (whole(PUT, b"value"), true, Ok(0)),
-    ] {
-        let bench = Bench::new(|_| {});
-        let mut client = End::client(&bench.proxy);
-        client.send(&request);
-        let mut backend = End::backend(&bench.listener);
-        backend.receive().unwrap();
-        // The response and the close leave in one segment.
-        SockRef::from(backend.socket()).set_tcp_cork(has_closed).unwrap();
-        backend.send(&whole(&format!("{OK}connection: close\r\n"), b"done"));
-        if has_closed {
+fn backend_that_closes_after_a_complete_response_gets_no_reset() {
+    let with_length = whole(&format!("{OK}connection: close\r\n"), b"");
+    let without_length = format!("{OK}\r\n").into_bytes();
+    for request in [whole(GET, b""), whole(PUT, b"value")] {
+        for response in [&with_length, &without_length] {
+            let bench = Bench::new(|_| {});
+            let client = End::client(&bench.proxy);
+            client.send(&request);
+            let mut backend = End::backend(&bench.listener);
+            backend.receive().unwrap();
+            // The response and the close leave in one segment.
+            SockRef::from(backend.socket()).set_tcp_cork(true).unwrap();
+            backend.send(response);
             backend.socket().shutdown(Shutdown::Write).unwrap();
+            assert_eq!(backend.0.read(&mut [0]).map_err(|error| error.kind()), Ok(0));
         }
-        assert_eq!(client.receive().as_deref(), Ok(&b"done"[..]));
-        let end = backend.0.read(&mut [0]).map_err(|error| error.kind());
-        assert_eq!(end, expected, "{}, closed: {has_closed}", String::from_utf8_lossy(&request[..3]));
     }
 }
 
