@@ -6,7 +6,7 @@ use super::ratios::BesideBest;
 use super::stats::MedianEstimate;
 
 /// Pixels to the left of the bars, for the rows' titles.
-const TITLES_WIDTH: f64 = 440.0;
+const TITLES_WIDTH: f64 = 480.0;
 /// Pixels for the longest bar, and to its right for the names of the peers.
 const BARS_WIDTH: f64 = 340.0;
 const NAMES_WIDTH: f64 = 100.0;
