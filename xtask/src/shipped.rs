@@ -2,7 +2,7 @@
 //!
 //! A first build counts how often each branch is taken. [`peers::train`] puts load on it, and the second build uses the
 //! counts: it places the code of a request together, and inlines what requests call. `cargo build --release` makes
-//! the same program without the counts. Its requests cost a tenth to a fifth more.
+//! the same program without the counts. Its requests cost up to a fifth more.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -46,7 +46,7 @@ pub(crate) fn build() -> Result<PathBuf> {
         Ok(merger) => merger,
         Err(error) => {
             println!(
-                "note: requests will cost a tenth to a fifth more, because the compiler gets no profile: {error:#}"
+                "note: requests will cost up to a fifth more, because the compiler gets no profile: {error:#}"
             );
             run::check("cargo", &PLAIN_BUILD)?;
             return Ok(program());
