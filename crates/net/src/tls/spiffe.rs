@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
@@ -17,8 +17,6 @@ pub(super) fn config(shared: &ClientConfig, roots: Arc<RootCertStore>, id: Strin
     let (mut config, algorithms) =
         (shared.clone(), shared.crypto_provider().signature_verification_algorithms);
     config.dangerous().set_certificate_verifier(Arc::new(SpiffeVerifier { id, roots, algorithms }));
-    // A resumed session is not verified again, and these certificates expire within minutes.
-    config.resumption = Resumption::disabled();
     Arc::new(config)
 }
 

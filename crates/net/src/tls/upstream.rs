@@ -1,9 +1,7 @@
 //! TLS towards nodes: which certificates are trusted, which certificate the router presents, and why a handshake
 //! failed.
 //!
-//! The issuer, dates and name of a node's certificate are always verified. All workers and health checks share one
-//! client configuration, so that a session ticket of one shortens the handshakes of all. The lock of this configuration
-//! is taken once or twice per handshake, for much less time than the handshake takes.
+//! The issuer, dates and name of a node's certificate are verified in every handshake.
 
 use std::fmt;
 use std::io;
@@ -30,10 +28,6 @@ use crate::socket::TlsSocket;
 
 /// Placeholder for the node's id in [`UpstreamTlsOptions::name`].
 const ID: &str = "{id}";
-/// Number of servers whose session tickets are cached. Other servers need a full handshake.
-const CACHED_SERVERS_MAX: usize = 1_024;
-/// Tickets that rustls caches per server.
-const TICKETS_PER_SERVER: usize = 8;
 /// Maximum number of names of a wrong certificate that a message lists.
 const NAMES_SHOWN_MAX: usize = 5;
 
@@ -107,7 +101,8 @@ impl UpstreamTls {
                 (builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified))), chain)
             }
         };
-        config.resumption = Resumption::in_memory_sessions(CACHED_SERVERS_MAX * TICKETS_PER_SERVER);
+        // A resumed session is not verified again, and gets new tickets. So it would outlive its certificate.
+        config.resumption = Resumption::disabled();
         Ok(Self {
             options,
             roots,

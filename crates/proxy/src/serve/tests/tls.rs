@@ -69,7 +69,7 @@ async fn runtime_hears() {
 }
 
 #[test]
-fn upstream_tls_connections_are_reused_and_sessions_resumed() {
+fn upstream_tls_connections_are_reused_and_each_new_one_is_verified() {
     run(async {
         let authority = Authority::new();
         let mut server = server_config(&authority.issue(&["n0.nodes.test"]), None);
@@ -83,12 +83,12 @@ fn upstream_tls_connections_are_reused_and_sessions_resumed() {
             assert_eq!(call(&router, put("v")).await, (200, "ok".to_owned()));
         }
         assert!(node.requests().iter().all(|(_, body)| body == b"v"));
-        let greeting = |is_resumed| Greeting {
+        let greeting = Greeting {
             name: Some("n0.nodes.test".to_owned()),
             protocol: Some(b"http/1.1".to_vec()),
-            is_resumed,
+            is_resumed: false,
         };
-        assert_eq!(*greetings.lock().unwrap(), [greeting(false), greeting(true)]);
+        assert_eq!(*greetings.lock().unwrap(), [greeting.clone(), greeting]);
     });
 }
 
