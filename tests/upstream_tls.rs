@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::support::plain::{Server, with_file};
-use crate::support::{Client, Finally, Process, eventually, ringway, run_ok};
+use crate::support::{Client, Finally, Process, eventually, ringway, run, run_ok};
 
 /// The name in the backend's certificate.
 const NAME: &str = "web-1.nodes.example";
@@ -134,6 +134,42 @@ fn reload_changes_tls_and_the_list_in_one_step() {
             assert!(run_ok(&["reload", "--admin", &front.admin]).contains("upstream"));
         }
     });
+}
+
+#[test]
+fn reload_to_a_source_without_a_list_sends_no_clear_text_to_the_former_backends() {
+    let app = Server::start("app");
+    let dir = tempfile::tempdir().expect("a directory");
+    let dir = dir.path();
+    let shown = dir.display();
+    certificate(dir, "web");
+    let backend = format!(
+        "backends: {{ list: {{ app: '{}' }} }}\ntls: [{{ certificate: {shown}/web.pem, key: {shown}/web.key }}]\n",
+        app.address
+    );
+    let backend = proxy(dir, "backend", &backend);
+    let list = format!("list: {{ web-1: '{}' }}", &backend.url["https://".len()..]);
+    let tls = format!("tls: {{ ca: {shown}/web.pem, name: {NAME} }}");
+    let unresolved = "list: { web-2: 'web-2.invalid:80' }";
+    for text in [
+        format!(
+            "backends: {{ {list} }}\nupstream:\n  connect_timeout: 30s\n  {tls}\nroutes: [{{ key: {{ target: true }} }}]\n"
+        ),
+        format!(
+            "pools: {{ web: {{ {list}, upstream: {{ {tls} }} }} }}\nupstream: {{ connect_timeout: 30s }}\n\
+             routes: [{{ key: {{ target: true }}, pool: web }}]\n"
+        ),
+    ] {
+        let front_dir = tempfile::tempdir().expect("a directory");
+        let front = with_file(front_dir.path(), &text);
+        let file = front_dir.path().join("proxy.yaml");
+        let before = fs::read_to_string(&file).expect("a file");
+        fs::write(&file, before.replace(&list, unresolved).replace(&tls, "")).expect("a file");
+        let reload = run(&["reload", "--admin", &front.admin]);
+        assert_eq!(Client::new().get(&format!("{}/users/1", front.url)).text(), "app");
+        let printed = String::from_utf8_lossy(&[reload.stdout, reload.stderr].concat()).into_owned();
+        assert!(printed.contains("former backends could get clear text"), "{printed}");
+    }
 }
 
 #[test]

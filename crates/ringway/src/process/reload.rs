@@ -9,7 +9,7 @@ use ringway_admin::ConfigReloader;
 use ringway_admin::api::ReloadView;
 use ringway_backends::{BackendSettings, BackendsReloader};
 use ringway_config::{
-    Config, FileSettings, GroupSettings, LoadedConfig, Problem, Problems, ProxyConfig, Severity,
+    Config, FileSettings, GroupSettings, LoadedConfig, PoolSettings, Problem, Problems, ProxyConfig, Severity,
 };
 use ringway_proxy::metrics::{Metrics, RegisterError};
 use ringway_proxy::{GuardOverlap, ProxyReloader, RouteOptions, RoutingOptions};
@@ -171,6 +171,12 @@ impl Reloader {
                 "a pool of Redis servers is new or gone, or has another placement, `listen`, `tls` or `cache`: \
                  nothing of the file is active before a restart",
             ),
+            true if self.may_expose_former_backends(&proxy.routing, backends.as_ref(), &pools) => {
+                DeferredSections::all(
+                    "`upstream.tls` is removed for backends that are no list of IP addresses, so former backends could \
+                     get clear text: nothing of the file is active before a restart",
+                )
+            }
             true => self.deferred_sections(cluster.algorithm, backends.as_ref(), proxy.edge.tls.is_some()),
             false => DeferredSections::all(
                 "backends outside `pools` were added or taken out: nothing of it is active before a restart",
@@ -254,6 +260,24 @@ impl Reloader {
         warnings.extend(of_pools);
         *current = settings.with_sections_of(current, is_deferred);
         Ok(ReloadView { changed, needs_restart, warnings })
+    }
+
+    /// Whether the file turns TLS off for a source that may give no list. The former backends would then stay in use.
+    fn may_expose_former_backends(
+        &self,
+        routing: &RoutingOptions,
+        backends: Option<&BackendSettings>,
+        pools: &BTreeMap<String, PoolSettings>,
+    ) -> bool {
+        let before = self.parts.proxy.routing();
+        let loses_tls = before.upstream.tls.is_some() && routing.upstream.tls.is_none();
+        if loses_tls && backends.is_some_and(|backends| !backends.source.is_fixed()) {
+            return true;
+        }
+        pools.iter().any(|(name, pool)| {
+            let had_tls = before.pools.get(name).is_some_and(|former| former.tls.is_some());
+            had_tls && pool.tls.is_none() && !pool.backends.source.is_fixed()
+        })
     }
 
     /// The live sections whose changes in this file need a restart.
