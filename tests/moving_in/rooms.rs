@@ -236,6 +236,7 @@ fn connections_end_when_a_reload_gives_their_route_rooms_or_their_pool_another_h
         ("key: { query: r }, ", "{ query: r }", "[{ header: R }, { query: r }]"),
         ("match: { path: '/{a}/**' }, key: { join: [{ host: true }, { path: a }] }, ", "/{a}/**", "/{b}/{a}"),
         ("key: { query: r }, ", "hash_seed: 1", "hash_seed: 2"),
+        ("key: { client: true }, ", "hash_seed: 1", "hash_seed: 2"),
     ] {
         let list = list(&servers.each_ref());
         let site = Site::start(&format!(

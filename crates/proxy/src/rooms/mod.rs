@@ -35,6 +35,9 @@ use crate::respond::DEAD_NODE_SILENCE_MAX;
 use crate::router_core::RouterCore;
 use crate::table::{KeyDetails, NoPool, PendingPool};
 
+/// Shows whether a pool has another hash function, for a connection whose own key is unknown.
+const SAMPLE_KEY: &[u8] = b"sample";
+
 /// A WebSocket, an event stream or a gRPC stream at an ordinary server.
 pub(crate) struct LongConnection {
     /// The parts of its request that routes match.
@@ -52,6 +55,8 @@ pub(crate) struct LongConnection {
     pool: Option<String>,
     /// The hash by which that pool places the key.
     hash: u64,
+    /// The hash of [`SAMPLE_KEY`] in that pool.
+    sample_hash: u64,
     /// `None` if the key's owner does not decide about the server.
     room: Option<Arc<Room>>,
     /// [`RoomContext::was_at_owner`].
@@ -119,6 +124,7 @@ pub(crate) fn join(core: &RouterCore, exchange: &Exchange<'_>) -> Option<Rc<Long
         key_rule: Cell::new(limits.key_rule),
         pool: pool.name.clone(),
         hash,
+        sample_hash: pool.locate(SAMPLE_KEY).1,
         has_ended: Cell::new(matches!(room, Some(None))),
         room: room.flatten(),
         was_at_owner: Cell::new(false),
@@ -195,6 +201,9 @@ impl LongConnection {
         let Some((room, pool)) = self.room.as_ref().zip(pool).filter(|(_, pool)| pool.is_ready()) else {
             return RoomVerdict::Stay;
         };
+        if self.key.is_empty() && !self.is_keyless && pool.locate(SAMPLE_KEY).1 != self.sample_hash {
+            return RoomVerdict::Move;
+        }
         let backup = limits.and_then(|limits| limits.other_server.as_ref()?.backup.as_ref());
         let verdict = self.room_verdict(room, pool, backup.map(|it| &core.dispatcher.pools[it.pool]), up_for);
         if verdict == RoomVerdict::Move {
