@@ -224,7 +224,8 @@ fn unknown_key_is_refused_until_the_directory_knows_it() {
     photos.wait_for_answer("new", "east");
 
     assert_eq!(photos.send("a%2F..%3F%20%0D%0A", ""), "404 unlisted_key");
-    assert_eq!(photos.questions("a%2F..%3F%20%0D%0A"), 1, "a key stays one segment of the path");
+    // The proxy asks again after the directory has confirmed a known key.
+    assert_eq!(photos.questions("a%2F..%3F%20%0D%0A"), 2, "a key stays one segment of the path");
     photos.place("lost", "south");
     assert_eq!(photos.send("lost", ""), "503 directory_failed");
     eventually("the log", || {
@@ -305,4 +306,14 @@ fn directory_that_denies_all_keys_erases_none_but_a_single_key_is_removed() {
     // The pool for unlisted keys does not have this one.
     photos.wait_for_answer("ada", "421");
     assert_eq!(photos.send("bob", ""), "west");
+}
+
+#[test]
+fn one_cached_key_is_enough_to_distrust_a_directory_that_denies_all_keys() {
+    let photos = Photos::start("timeout: 1m, unlisted: east");
+    photos.place("ada", "west");
+    photos.place("not-cached", "west");
+    assert_eq!(photos.send("ada", ""), "west");
+    photos.place(BROKEN, "");
+    assert_eq!(photos.send("not-cached", "photo"), "503 directory_failed");
 }

@@ -30,8 +30,6 @@ const QUEUE_TIME_MAX: Duration = Duration::from_secs(10);
 const LATE_TIME_MAX: Duration = Duration::from_secs(5);
 /// Largest number of other known keys that are looked up before a 404 counts.
 const WITNESSES_MAX: usize = 8;
-/// Number of such keys without which a 404 for a new key counts unchecked. Fewer keys may really all be gone.
-const WITNESSES_MIN_FOR_NEW_KEY: usize = 4;
 /// How long a directory that has denied all of those keys is not asked for them again.
 const CHECK_TIME: Duration = Duration::from_secs(1);
 /// How long a directory that has denied all of those keys counts as failed, unless it names a pool.
@@ -67,8 +65,8 @@ struct Asker {
 struct Evidence {
     /// The last key for which it has named a pool, and when it was asked.
     confirmed: Option<(Key, Instant)>,
-    /// When it last denied all keys that were looked up, and their number. `None` if it has named a pool since.
-    denied: Option<(Instant, usize)>,
+    /// When it last denied all keys that were looked up. `None` if it has named a pool since.
+    denied: Option<Instant>,
     /// Number of checks so far.
     checks: usize,
 }
@@ -253,17 +251,15 @@ impl Asker {
     }
 
     /// Checks that the directory still knows another key. An ingress without its service responds with 404 to everything.
-    /// `false`: too few keys are known for that.
+    /// `false`: no other key is known.
     async fn has_other_key(&self, question: &DirectoryQuestion) -> Result<bool, String> {
-        let needed = if question.has_known_pool() { 1 } else { WITNESSES_MIN_FOR_NEW_KEY };
         let denial =
             || Err(format!("{} responds with 404 for all keys that it has known", self.options.url.endpoint));
         let answered_at = Instant::now();
         let _one_at_a_time = self.checking.lock().await;
         let (confirmed, round) = {
             let mut evidence = lock(&self.evidence);
-            let is_recent = |at: &Instant| at.elapsed() < CHECK_TIME;
-            if evidence.denied.is_some_and(|(at, count)| is_recent(&at) && count >= needed) {
+            if evidence.denied.is_some_and(|at| at.elapsed() < CHECK_TIME) {
                 return denial();
             }
             if evidence.confirmed.as_ref().is_some_and(|(_, asked_at)| *asked_at >= answered_at) {
@@ -273,7 +269,7 @@ impl Asker {
             (evidence.confirmed.clone().map(|(key, _)| key), evidence.checks)
         };
         let mut witnesses = question.other_known_keys(WITNESSES_MAX, round);
-        if witnesses.len() < needed {
+        if witnesses.is_empty() {
             return Ok(false);
         }
         // The last key with a pool is the most likely one to have it still.
@@ -289,7 +285,7 @@ impl Asker {
                 return Ok(true);
             }
         }
-        lock(&self.evidence).denied = Some((Instant::now(), witnesses.len()));
+        lock(&self.evidence).denied = Some(Instant::now());
         denial()
     }
 
@@ -318,8 +314,7 @@ impl Asker {
         let mut status = lock(&self.status);
         status.questions += 1;
         status.failed_questions += u64::from(answer.is_err());
-        let is_denying =
-            || lock(&self.evidence).denied.is_some_and(|(at, _)| at.elapsed() < DENIAL_REPORTED_TIME);
+        let is_denying = || lock(&self.evidence).denied.is_some_and(|at| at.elapsed() < DENIAL_REPORTED_TIME);
         if answer == Ok(&DirectoryAnswer::Unlisted) && is_denying() {
             return;
         }
