@@ -409,3 +409,30 @@ fn each_doubtful_line_of_a_table_file_is_logged_once() {
     let log = proxy.process.log_with("may be misread: line 3: the key `NULL`");
     assert_eq!(log.matches("may be misread").count(), 2, "{log}");
 }
+
+#[test]
+fn table_file_that_is_written_in_place_and_may_be_incomplete_waits_for_a_commit() {
+    let servers = ["s1", "s12"].map(Server::start);
+    for (settings, beginning, key) in
+        [("unlisted: s1", "a,s1\nb,s1\n", "c"), ("order: bytes", "a,s1\nb,s1\nc,s12\ncc,s1\n", "d")]
+    {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("shops.csv");
+        fs::write(&file, "a,s1\nb,s1\nc,s12\n").unwrap();
+        let text = format!(
+            "{}tables: {{ shops: {{ file: '{}', {settings} }} }}\nroutes: [{{ key: {{ header: X-Shop }}, table: shops }}]\n",
+            pools(&servers.each_ref()),
+            file.display()
+        );
+        let proxy = with_file(dir.path(), &text);
+        let pool_of_key = || answer(&proxy, "/", &[("x-shop", key)]);
+        soon("the first rows", || pool_of_key() == "s12");
+        fs::write(&file, beginning).unwrap();
+        soon("the refusal", || {
+            assert_eq!(pool_of_key(), "s12", "{beginning:?} is in use");
+            status(&proxy).contains("was written in place")
+        });
+        run_ok(&["commit", &waiting_digest(&proxy), "--admin", &proxy.admin]);
+        assert_eq!(pool_of_key(), "s1");
+    }
+}

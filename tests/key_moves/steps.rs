@@ -529,7 +529,9 @@ fn move_waits_until_no_earlier_table_sends_the_key_to_the_old_pool() {
         two.wait_for_status("baker-17 is on hold for at most 300s");
         assert_eq!(two.call("switch", TO_SOUTH).reason(), "not_quiet");
         assert_eq!(write(&one, "/", "entry"), "north");
-        fs::write(&pins, format!("{NEIGHBOUR},south\na,north\n")).unwrap();
+        let next = firms.dir.path().join("next.csv");
+        fs::write(&next, format!("{NEIGHBOUR},south\na,north\n")).unwrap();
+        fs::rename(next, &pins).unwrap();
         hold.join().unwrap();
     });
     two.call_ok("switch", TO_SOUTH);

@@ -40,6 +40,14 @@ pub struct TableDifference {
     removed: Vec<u64>,
 }
 
+impl TableDifference {
+    /// Whether the earlier table has a row that the later one lacks.
+    #[must_use]
+    pub fn has_removed_rows(&self) -> bool {
+        self.summary.removed > 0
+    }
+}
+
 impl TableHistory {
     /// Adds the next table.
     pub fn add(&mut self, TableDifference { summary, removed }: TableDifference) {

@@ -22,6 +22,8 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
 
+use super::in_place::OpenedFile;
+
 /// Pause between two looks at a file.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 /// A changed file is read when it has stayed the same for this long, because another program may still write it.
@@ -166,6 +168,7 @@ struct Follower {
     /// Size of the file in use.
     bytes: u64,
     changing: Option<ChangingFile>,
+    opened: Option<OpenedFile>,
     /// The table before the last one. Its memory is freed here, and not by a worker.
     replaced: Option<Arc<Table>>,
     /// Whether the file in use has yet to be searched for doubts.
@@ -190,6 +193,7 @@ impl Follower {
             read: None,
             bytes: 0,
             changing: None,
+            opened: None,
             replaced: None,
             is_doubt_check_due: false,
             doubts: DoubtLog::default(),
@@ -263,7 +267,7 @@ impl Follower {
     }
 
     /// Reads the file, and uses its rows unless it is wrong or changes meanwhile. `is_confirmed`: also if less than half
-    /// of the rows are left.
+    /// of the rows are left, or the file may be incomplete.
     fn read_file(&mut self, stamp: FileStamp, is_confirmed: bool) {
         let is_unchanged = |metadata: &Metadata| FileStamp::of(metadata) == stamp;
         let (file, metadata) = match self.settings.open() {
@@ -276,10 +280,15 @@ impl Follower {
         if !is_unchanged(&metadata) {
             return;
         }
+        let opened = OpenedFile::new(file, metadata, self.opened.as_ref());
         let previous = self.source.table();
-        let result = self.settings.read(&file, stamp.bytes, &previous, &self.pools);
-        let must_wait = !is_confirmed && result.as_ref().is_ok_and(|(_, counts)| counts.has_lost_most());
-        let digest = must_wait.then(|| digest(&self.name, &file));
+        let result = self.settings.read(&opened.file, stamp.bytes, &previous, &self.pools);
+        let may_be_incomplete =
+            result.as_ref().is_ok_and(|(table, counts)| opened.may_be_incomplete(table, &previous, counts));
+        let has_lost_most = result.as_ref().is_ok_and(|(_, counts)| counts.has_lost_most());
+        let must_wait = !is_confirmed && (has_lost_most || may_be_incomplete);
+        let digest = must_wait.then(|| digest(&self.name, &opened.file));
+        self.opened = Some(opened);
         if !std::fs::metadata(&self.settings.file).is_ok_and(|metadata| is_unchanged(&metadata)) {
             return;
         }
@@ -290,6 +299,13 @@ impl Follower {
                 self.refuse("has no rows, so all keys would be refused; write one line per key", None);
             }
             (Ok(_), Some(Err(problem))) => self.refuse(&problem.to_string(), None),
+            (Ok(_), Some(Ok(digest))) if !has_lost_most => {
+                let problem = format!(
+                    "was written in place, and may be incomplete; write a new file beside it and rename that one, or run \
+                     `ringway commit {digest}` to use it"
+                );
+                self.refuse(&problem, Some(digest));
+            }
             (Ok((_, LoadCounts { before, after, .. })), Some(Ok(digest))) => {
                 let problem = format!(
                     "has {after} rows in place of {before}; correct it, or run `ringway commit {digest}` to use it"

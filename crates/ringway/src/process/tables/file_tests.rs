@@ -65,7 +65,9 @@ fn table_file_is_not_read_before_its_writes_have_stopped() {
 #[test]
 fn table_file_that_became_shorter_is_read_after_a_longer_wait() {
     let mut file = FollowedFile::new("1,a\n2,a\n3,a\n");
-    file.write("1,a\n2,a\n");
+    let next = file.dir.path().join("next.csv");
+    fs::write(&next, "1,a\n2,a\n").unwrap();
+    fs::rename(next, &file.follower.settings.file).unwrap();
     (0..4).for_each(|_| file.look_after(STEP));
     assert_eq!(file.rows(), 3);
     file.look_after(STEP);
@@ -76,12 +78,12 @@ fn table_file_that_became_shorter_is_read_after_a_longer_wait() {
 fn table_file_that_changes_constantly_is_reported() {
     let mut file = FollowedFile::new("1,a\n");
     for key in 0..130 {
-        file.write(&format!("{key},a\n"));
+        file.write(&format!("1,a\nnew-{key},a\n"));
         file.look_after(STEP);
     }
     assert!(file.problem().contains("changes all the time"), "{}", file.problem());
     file.look_after(STEP);
-    assert_eq!((file.rows(), file.problem().as_str()), (1, ""));
+    assert_eq!((file.rows(), file.problem().as_str()), (2, ""));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! finished table. [`file`](mod@file) follows files, and [`ringway_table_source`] the other sources.
 
 mod file;
+mod in_place;
 mod inherited;
 mod metrics;
 
