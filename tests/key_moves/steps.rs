@@ -711,3 +711,37 @@ fn held_write_is_not_sent_after_its_client_has_left() {
     assert_eq!(write(&proxy, "/", "v2"), "south");
     assert_eq!(firms.south.entries(FIRM), ["v2"]);
 }
+
+#[test]
+#[ignore = "needs etcd"]
+fn move_is_refused_while_a_proxy_finds_rows_in_another_way() {
+    let mut firms = Firms::in_etcd();
+    let one = firms.proxy("one");
+    firms.table_settings = ", order: bytes";
+    let two = firms.proxy("two");
+    for proxy in [&one, &two] {
+        let refusal = proxy.call("hold", TO_SOUTH).text();
+        assert!(refusal.contains("has another `key` or `order`"), "{refusal}");
+    }
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn move_is_refused_until_a_restart_after_a_reload_has_led_a_route_to_its_table() {
+    let firms = Firms::in_etcd();
+    let mut one = firms.proxy("one");
+    reload_with(&firms, &one, "table: firms }]", "pool: north }]");
+    one.call_ok("check", TO_SOUTH);
+    std::thread::scope(|scope| {
+        let open = scope.spawn(|| write(&one, "/poll", "entry"));
+        eventually("the write", || (firms.north.gate.waiting() > 0).then_some(()));
+        reload_with(&firms, &one, "pool: north }]", "table: firms }]");
+        reload_with(&firms, &one, "total: 1s", "total: 2s");
+        let refusal = one.call("hold", TO_SOUTH).text();
+        firms.north.gate.open();
+        assert_eq!(open.join().unwrap(), "north");
+        assert!(refusal.contains("run `ringway restart` there"), "{refusal}");
+    });
+    one.proxy.process.stop();
+    firms.proxy("restarted").call_ok("hold", TO_SOUTH);
+}

@@ -12,7 +12,7 @@ mod streams;
 mod waiting;
 mod worker;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
@@ -171,6 +171,20 @@ impl RoutingOptions {
             self.tables_from(first).take(count.unwrap_or(0))
         });
         before.collect::<BTreeMap<_, _>>().values().map(|table| table.source.clone()).collect()
+    }
+
+    /// The names of the routes that ask this table, first or after other tables.
+    #[must_use]
+    pub fn routes_of_table(&self, name: &str) -> BTreeSet<String> {
+        let mut routes = BTreeSet::new();
+        for (route, policy) in &self.policies {
+            if let Some(PoolByKey::Table(first)) = &policy.pool_by_key
+                && self.tables_from(first).any(|(other, _)| other == name)
+            {
+                routes.insert(route.clone());
+            }
+        }
+        routes
     }
 
     /// What the routes look up in this table for a request with this key: another spelling, or a part of it.

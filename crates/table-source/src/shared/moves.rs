@@ -464,6 +464,14 @@ impl MoveRefusal {
                     PoolAnswer::Down => {
                         (format!("reaches no backend of {to}"), "start the backends of the pool")
                     }
+                    PoolAnswer::OtherLookup => (
+                        "has another `key` or `order` for this table".to_owned(),
+                        "give the table the same settings in all proxies",
+                    ),
+                    PoolAnswer::UncountedRequests => (
+                        "may have requests from before a reload that led a route to this table".to_owned(),
+                        "run `ringway restart` there, and wait until the old process has ended",
+                    ),
                     _ => ("cannot follow the table".to_owned(), "see `ringway status` at that proxy"),
                 };
                 Self::new(

@@ -11,7 +11,7 @@ use ringway_proxy::HeldRow;
 use ringway_table::row_move::{
     FollowerStep, KnownProxies, OpenRequestCount, PoolAnswer, ProxyRecord, Registry, WriteOutcome,
 };
-use ringway_table::{RemovedRows, Table, Version};
+use ringway_table::{KeyNumber, Lookup, RemovedRows, Sharding, Table, Version};
 use tokio::sync::{Mutex, Notify};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
@@ -139,8 +139,12 @@ impl Follower {
     fn record(&self) -> ProxyRecord {
         let (answers, rows) = (self.registry.answers.borrow(), self.rows.borrow());
         let counted = rows.held.values().filter_map(|(change, row)| Some((&change.mover, row.as_ref()?)));
+        let questions = self.registry.questions.borrow().clone();
+        let lookup =
+            if questions.is_empty() { None } else { Some(lookup_text(self.source.table().lookup())) };
         ProxyRecord {
-            questions: self.registry.questions.borrow().clone(),
+            questions,
+            lookup,
             answers: answers.iter().filter_map(|(id, answer)| Some((id.clone(), (*answer)?))).collect(),
             holds: counted.map(|(mover, row)| (mover.clone(), count_of(row))).collect(),
             removed: self.registry.removed.borrow().clone(),
@@ -248,13 +252,28 @@ impl Follower {
     }
 
     async fn answer(self: Rc<Self>, id: String, pool: String) {
-        let is_following = self.rows.borrow().is_following();
-        let answer =
-            if is_following { (self.context.check_pool)(pool).await } else { PoolAnswer::TableStale };
+        let answer = match self.objection_to(&id) {
+            Some(objection) => objection,
+            None => (self.context.check_pool)(pool).await,
+        };
         if let Some(place) = self.registry.answers.borrow_mut().get_mut(&id) {
             *place = Some(answer);
         }
         self.registry.record_changed.notify_one();
+    }
+
+    /// Why this proxy cannot take part in a move, whatever its new pool is.
+    fn objection_to(&self, id: &str) -> Option<PoolAnswer> {
+        if !self.rows.borrow().is_following() {
+            return Some(PoolAnswer::TableStale);
+        }
+        if self.rules.borrow().has_uncounted_requests {
+            return Some(PoolAnswer::UncountedRequests);
+        }
+        let seen = self.registry.seen.borrow();
+        let mover = seen.values().find(|record| record.questions.contains_key(id))?;
+        let is_other = *mover.lookup.as_ref()? != lookup_text(self.source.table().lookup());
+        is_other.then_some(PoolAnswer::OtherLookup)
     }
 
     /// Closes the table, and removes the record once the servers have answered all requests. A record that stays stops all
@@ -328,6 +347,16 @@ fn add_record(registry: &mut Registry, proxy: &[u8], text: &[u8]) {
         String::from_utf8_lossy(proxy).into_owned(),
         ProxyRecord::parse(&String::from_utf8_lossy(text)),
     );
+}
+
+/// [`ProxyRecord::lookup`]. Proxies of different releases compare these texts.
+fn lookup_text(lookup: Lookup) -> String {
+    match lookup {
+        Lookup::Key => "key".to_owned(),
+        Lookup::Order => "order".to_owned(),
+        Lookup::Shard(Sharding { count, number: KeyNumber::Decimal }) => format!("mod-{count}"),
+        Lookup::Shard(Sharding { count, number: KeyNumber::Murmur2 }) => format!("murmur2-{count}"),
+    }
 }
 
 fn count_of(row: &HeldRow) -> OpenRequestCount {

@@ -13,11 +13,13 @@ pub type Registry = BTreeMap<String, ProxyRecord>;
 
 /// The state of one proxy. Only this proxy writes it. All maps are by the id of a move.
 ///
-/// The text form is one line: `proxy ask=ID,POOL answer=ID,ready hold=ID,WAITING,ABANDONED removed=HASH`.
+/// The text form is one line: `proxy ask=ID,POOL lookup=TEXT answer=ID,ready hold=ID,WAITING,ABANDONED removed=HASH`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ProxyRecord {
     /// The moves that this proxy prepares, with their new pools.
     pub questions: BTreeMap<String, String>,
+    /// How it finds the row of a key, while it has questions. Proxies of earlier releases do not say that.
+    pub lookup: Option<String>,
     /// Its answers to the questions of all proxies.
     pub answers: BTreeMap<String, PoolAnswer>,
     /// The holds that it applies, with the requests that are still open at the old pool.
@@ -37,6 +39,10 @@ pub enum PoolAnswer {
     Down,
     /// It cannot follow the table, so it would not see the hold.
     TableStale,
+    /// Its table has another `key` or `order` than that of the mover, so it would hold and switch other keys.
+    OtherLookup,
+    /// A reload has led a route to its table, so it cannot count that route's earlier requests.
+    UncountedRequests,
 }
 
 /// The requests for a row that one proxy has sent to the old pool, and that may still change data there.
@@ -57,7 +63,14 @@ impl OpenRequestCount {
 }
 
 impl PoolAnswer {
-    const ALL: [Self; 4] = [Self::Ready, Self::Missing, Self::Down, Self::TableStale];
+    const ALL: [Self; 6] = [
+        Self::Ready,
+        Self::Missing,
+        Self::Down,
+        Self::TableStale,
+        Self::OtherLookup,
+        Self::UncountedRequests,
+    ];
 
     fn as_str(self) -> &'static str {
         match self {
@@ -65,6 +78,8 @@ impl PoolAnswer {
             Self::Missing => "missing",
             Self::Down => "down",
             Self::TableStale => "stale",
+            Self::OtherLookup => "other-lookup",
+            Self::UncountedRequests => "uncounted",
         }
     }
 }
@@ -77,6 +92,7 @@ impl ProxyRecord {
         for (kind, fields) in text.split(' ').filter_map(|word| word.split_once('=')) {
             match (kind, &fields.split(',').collect::<Vec<_>>()[..]) {
                 ("ask", &[id, pool]) => drop(record.questions.insert(id.to_owned(), pool.to_owned())),
+                ("lookup", &[lookup]) => record.lookup = Some(lookup.to_owned()),
                 ("answer", &[id, word]) => {
                     let answer = PoolAnswer::ALL.into_iter().find(|answer| answer.as_str() == word);
                     record.answers.extend(answer.map(|answer| (id.to_owned(), answer)));
@@ -100,6 +116,9 @@ impl fmt::Display for ProxyRecord {
         for (id, pool) in self.questions.iter().take(MOVES_MAX) {
             write!(f, " ask={id},{pool}")?;
         }
+        if let Some(lookup) = &self.lookup {
+            write!(f, " lookup={lookup}")?;
+        }
         for (id, answer) in self.answers.iter().take(MOVES_MAX) {
             write!(f, " answer={id},{}", answer.as_str())?;
         }
@@ -116,7 +135,7 @@ mod tests {
 
     #[test]
     fn proxy_record_survives_a_text_round_trip_and_skips_unknown_words() {
-        let text = "proxy ask=a.1,south answer=a.1,ready answer=b.2,down hold=c.3,2,1";
+        let text = "proxy ask=a.1,south lookup=mod-16 answer=a.1,ready answer=b.2,down hold=c.3,2,1";
         let record = ProxyRecord::parse(&format!("{text} later=x hold=d.4,many,0 answer=e.5,perhaps"));
         assert_eq!(record.holds["c.3"], OpenRequestCount { waiting: 2, abandoned: 1 });
         assert_eq!(record.to_string(), text);

@@ -32,8 +32,13 @@ pub(crate) struct Tables {
     running: Mutex<BTreeMap<String, RunningTable>>,
     /// The predecessor's rows by table, until the first [`Tables::prepare`] has ended.
     inherited: Mutex<BTreeMap<String, InheritedRows>>,
+    /// For each table with movable rows: the routes whose requests it has counted since the start. `None` before the first
+    /// configuration.
+    counted_routes: Mutex<Option<RoutesByTable>>,
     context: TableContext,
 }
+
+type RoutesByTable = BTreeMap<String, BTreeSet<String>>;
 
 /// A table and what follows its source. That ends with the last clone.
 #[derive(Clone)]
@@ -55,6 +60,8 @@ pub(super) struct PreparedTables {
     pools: Arc<BTreeSet<String>>,
     /// For each of `tables`, those that routes ask before it.
     tables_before: Vec<Vec<TableSource>>,
+    /// For each table with movable rows, the routes that ask it.
+    routes: RoutesByTable,
     /// Why tables cannot be used.
     pub(super) problems: Vec<String>,
 }
@@ -68,13 +75,23 @@ impl PreparedTables {
         });
         routing.tables = options.collect();
         self.tables_before = self.tables.keys().map(|name| routing.tables_before(name)).collect();
+        for (name, table) in &self.tables {
+            if matches!(table.follower, TableFollower::Shared(_)) {
+                self.routes.insert(name.clone(), routing.routes_of_table(name));
+            }
+        }
     }
 }
 
 impl Tables {
     /// No tables yet.
     pub(super) fn new(context: TableContext) -> Self {
-        Self { running: Mutex::default(), inherited: Mutex::default(), context }
+        Self {
+            running: Mutex::default(),
+            inherited: Mutex::default(),
+            counted_routes: Mutex::default(),
+            context,
+        }
     }
 
     /// The rows of all directories, for a successor. *Cost*: grows with the rows, so call this on a blocking thread.
@@ -137,7 +154,13 @@ impl Tables {
             let problem = prepared[&name].problem_as_new(running.get(&name));
             problems.extend(problem.map(|problem| format!("tables.{name}: {problem}")));
         }
-        PreparedTables { tables: prepared, pools, tables_before: Vec::new(), problems }
+        PreparedTables {
+            tables: prepared,
+            pools,
+            tables_before: Vec::new(),
+            routes: BTreeMap::new(),
+            problems,
+        }
     }
 
     fn start(
@@ -180,7 +203,8 @@ impl Tables {
 
     /// Uses these tables from now on, and closes all others. The data plane must have their options.
     pub(super) fn set(&self, prepared: PreparedTables) {
-        let PreparedTables { tables, pools, tables_before, .. } = prepared;
+        let PreparedTables { tables, pools, tables_before, routes, .. } = prepared;
+        let uncounted = self.update_counted_routes(routes);
         tables
             .values()
             .zip(tables_before)
@@ -190,7 +214,10 @@ impl Tables {
                 (TableFollower::File(table), RowSource::File(path)) => {
                     table.configure(settings.of_file(path), Arc::clone(&pools));
                 }
-                (TableFollower::Shared(table), _) => table.configure(rules(settings, &pools)),
+                (TableFollower::Shared(table), _) => {
+                    let has_uncounted_requests = uncounted.contains(name);
+                    table.configure(TableRules { has_uncounted_requests, ..rules(settings, &pools) });
+                }
                 (TableFollower::Directory(table), _) => table.set_pools(Arc::clone(&pools)),
                 (TableFollower::File(_), _) => {}
             }
@@ -202,6 +229,23 @@ impl Tables {
             }
         }
         *self.running() = tables;
+    }
+
+    /// Takes the routes of a new configuration. Returns the tables that have not counted all requests of their routes.
+    fn update_counted_routes(&self, routes: RoutesByTable) -> BTreeSet<String> {
+        let mut counted = self.counted_routes.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = counted.take().unwrap_or_else(|| routes.clone());
+        let mut after = BTreeMap::new();
+        let mut uncounted = BTreeSet::new();
+        for (table, asking) in routes {
+            let counted_before = before.get(&table).cloned().unwrap_or_default();
+            if !asking.is_subset(&counted_before) {
+                uncounted.insert(table.clone());
+            }
+            after.insert(table, &asking & &counted_before);
+        }
+        *counted = Some(after);
+        uncounted
     }
 
     /// Takes this proxy out of the registries of its tables. The data plane must have ended.
@@ -256,7 +300,11 @@ impl TableSet for Tables {
 }
 
 fn rules(settings: &TableSettings, pools: &Arc<BTreeSet<String>>) -> TableRules {
-    TableRules { pools: Arc::clone(pools), refuses_unlisted: settings.unlisted == Unlisted::Refuse }
+    TableRules {
+        pools: Arc::clone(pools),
+        refuses_unlisted: settings.unlisted == Unlisted::Refuse,
+        has_uncounted_requests: false,
+    }
 }
 
 impl RunningTable {
