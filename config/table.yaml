@@ -4,6 +4,7 @@
 # docs/guide/lookup-tables.md is the manual. The path of the table is relative to the working directory.
 pools:
   # Each pool is a group of backends that holds the data of its tenants.
+  # If its backends share that data, write `north: { list: […], failover: true }`.
   north: ["127.0.0.1:3001"]
   south: ["127.0.0.1:3002"]
 

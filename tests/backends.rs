@@ -33,7 +33,7 @@ fn explain(proxy: &Proxy, key: &str) -> Value {
 fn explain_command_names_the_backend_that_serves_the_key() {
     let servers = ["web-1", "web-2", "web-3"].map(Server::start);
     let dir = tempfile::tempdir().expect("a directory");
-    let mut proxy = in_front_of(dir.path(), &servers.each_ref(), "");
+    let mut proxy = in_front_of(dir.path(), &servers.each_ref(), "  failover: true\n");
     let answered = answers(&proxy);
     assert_eq!(answered, answers(&proxy), "a key stays where it is");
     let shares = answered.iter().fold(BTreeMap::<&str, usize>::new(), |mut shares, name| {
@@ -72,7 +72,7 @@ fn explain_command_names_the_backend_that_serves_the_key() {
 fn keys_of_a_dead_backend_go_to_others_until_it_recovers() {
     let [one, two, three] = ["web-1", "web-2", "web-3"].map(Server::start);
     let dir = tempfile::tempdir().expect("a directory");
-    let health = "  health: { interval: 200ms, fast_interval: 50ms, path: /healthz }\n";
+    let health = "  failover: true\n  health: { interval: 200ms, fast_interval: 50ms, path: /healthz }\n";
     let proxy = in_front_of(dir.path(), &[&one, &two, &three], health);
     let before = answers(&proxy);
     let address = two.address;
@@ -120,7 +120,7 @@ fn missing_colon_in_a_backend_list_file_is_reported_by_check_and_status() {
     let good = list(&[&server]).replace("    ", "");
     std::fs::write(&file, &good).expect("a file");
     assert!(run_ok(&["check", path]).contains("ok, for `backends.file`"));
-    let proxy = with_backends(dir.path(), &format!("  file: {path}\n"));
+    let proxy = with_backends(dir.path(), &format!("  failover: true\n  file: {path}\n"));
     std::fs::write(&file, format!("{good}web-2 \"127.0.0.1:1\"\n")).expect("a file");
     let checked = run(&["check", path]);
     let printed = String::from_utf8_lossy(&checked.stdout).into_owned();
@@ -208,7 +208,7 @@ fn backend_that_returns_only_errors_is_reported_and_gets_fewer_requests() {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let (one, two) = (Server::start("web-1"), Server::answering("web-2", any, Arc::new(respond)));
     let dir = tempfile::tempdir().expect("a directory");
-    let proxy = in_front_of(dir.path(), &[&one, &two], "");
+    let proxy = in_front_of(dir.path(), &[&one, &two], "  failover: true\n");
     let client = Client::new();
     let failures = || {
         let request = |n| client.get(&format!("{}/users/u{n}/profile", proxy.url)).status;
@@ -292,6 +292,7 @@ fn consul_that_denies_by_default_causes_a_warning_without_a_token() {
     };
     let consul = Server::answering("consul", SocketAddr::from(([127, 0, 0, 1], 0)), Arc::new(respond));
     let dir = tempfile::tempdir().unwrap();
-    let source = format!("  consul: {{ service: web, endpoint: 'http://{}' }}\n", consul.address);
+    let source =
+        format!("  failover: true\n  consul: {{ service: web, endpoint: 'http://{}' }}\n", consul.address);
     with_backends(dir.path(), &source).process.wait_for_output("Consul's ACLs deny by default");
 }

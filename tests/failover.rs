@@ -135,7 +135,7 @@ fn only_keys_of_a_failed_backend_move_to_other_backends() {
     let two = faulty("web-2", SocketAddr::from(([127, 0, 0, 1], 0)), &current);
     let address = two.address;
     let dir = tempfile::tempdir().expect("a directory");
-    let health = "  health: { interval: 200ms, fast_interval: 100ms, timeout: 3s, path: /healthz }\n";
+    let health = "  failover: true\n  health: { interval: 200ms, fast_interval: 100ms, timeout: 3s, path: /healthz }\n";
     let proxy = in_front_of(dir.path(), &[&one, &two, &three], health);
     let before = owners(&proxy);
     let load = ReadLoad::start(&proxy);

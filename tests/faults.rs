@@ -249,7 +249,7 @@ fn slow_or_unresponsive_backends_and_a_hot_key_are_reported() {
     let hanging = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let dir = tempfile::tempdir().unwrap();
     let more = format!(
-        "    web-5: \"{}\"\n  health: {{ interval: 500ms, timeout: 3s, path: /healthz }}\n",
+        "    web-5: \"{}\"\n  failover: true\n  health: {{ interval: 500ms, timeout: 3s, path: /healthz }}\n",
         hanging.local_addr().unwrap()
     );
     let proxy = in_front_of(dir.path(), &[one, two, three, &slow], &more);
@@ -320,7 +320,8 @@ fn backend_that_returns_errors_is_reported() {
     let [one, three] = ["web-1", "web-3"].map(Server::start);
     let broken = Server::answering("web-2", ([127, 0, 0, 1], 0).into(), broken);
     let dir = tempfile::tempdir().unwrap();
-    let proxy = in_front_of(dir.path(), &[&one, &broken, &three], "  health: { path: /healthz }\n");
+    let proxy =
+        in_front_of(dir.path(), &[&one, &broken, &three], "  failover: true\n  health: { path: /healthz }\n");
     let (admin, fault) = (&*proxy.admin, "web-2 responds with errors (5xx) to ");
     Targets(&[("proxy", admin)]).assert_alerts(&["RingwayBackendFails", "RingwayRequestsFail"], || {
         request_keys(&proxy.url, 0..600);
@@ -343,7 +344,7 @@ fn backend_that_never_responds_is_reported() {
     let proxy = plain::with_file(
         dir.path(),
         &format!(
-            "backends:\n  list:\n{listed}    web-2: \"{}\"\nupstream: {{ total_timeout: 3s }}\n\
+            "backends:\n  failover: true\n  list:\n{listed}    web-2: \"{}\"\nupstream: {{ total_timeout: 3s }}\n\
              routes: [{{ match: {{ path: '/users/{{id}}/**' }}, key: {{ path: id }} }}]\n",
             hanging.local_addr().unwrap()
         ),
@@ -411,7 +412,7 @@ fn backend_host_name_that_does_not_resolve_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("proxy.yaml");
     let text = format!(
-        "backends:\n  list:\n{}    web-2: \"web-2.test:80\"\nroutes: [{{ key: {{ target: true }} }}]\n\
+        "backends:\n  failover: true\n  list:\n{}    web-2: \"web-2.test:80\"\nroutes: [{{ key: {{ target: true }} }}]\n\
          listen: {{ data: '127.0.0.1:0', admin: '127.0.0.1:0' }}\n",
         plain::list(&[&server])
     );
@@ -438,7 +439,7 @@ fn drained_backend_and_invalid_backend_list_are_reported() {
     let file = dir.path().join("servers.yaml");
     let good = plain::list(&[one]).replace("    ", "");
     fs::write(&file, format!("{good}web-2: {{ address: '{}', drain: true }}\n", two.address)).unwrap();
-    let proxy = plain::with_backends(dir.path(), &format!("  file: {}\n", file.display()));
+    let proxy = plain::with_backends(dir.path(), &format!("  failover: true\n  file: {}\n", file.display()));
     let admin = &*proxy.admin;
     let words = ["warning: web-2 is drained", "take `drain: true` out"];
     assert_named(admin, &words, &["web-2 is drained", "Take `drain: true` out"]);

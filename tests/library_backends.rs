@@ -70,9 +70,9 @@ fn library_and_proxy_choose_the_same_backend_for_generated_lists_and_placements(
 fn keys_of_a_stopped_backend_go_to_the_same_backends_as_through_a_proxy() {
     let [a, b, c] = ["a", "b", "c"].map(Server::start);
     let dir = tempfile::tempdir().unwrap();
-    let proxy = plain::in_front_of(dir.path(), &[&a, &b, &c], "");
+    let proxy = plain::in_front_of(dir.path(), &[&a, &b, &c], "  failover: true\n");
     let runtime = Runtime::new().unwrap();
-    let pool = runtime.block_on(BackendPool::start(options_for(listed(&[&a, &b, &c])))).unwrap();
+    let pool = runtime.block_on(BackendPool::start(with_failover(listed(&[&a, &b, &c])))).unwrap();
     drop(a);
     eventually("the health check of `a` fails", || check_problem(&pool, "a"));
     let keys = (0..60).map(|key| key.to_string());
@@ -90,7 +90,7 @@ fn keys_of_a_stopped_backend_go_to_the_same_backends_as_through_a_proxy() {
 fn reload_changes_the_list_and_an_invalid_list_leaves_the_last_one_in_use() {
     let [a, b] = ["a", "b"].map(Server::start);
     let runtime = Runtime::new().unwrap();
-    let pool = runtime.block_on(BackendPool::start(options_for(listed(&[&a])))).unwrap();
+    let pool = runtime.block_on(BackendPool::start(with_failover(listed(&[&a])))).unwrap();
     assert_eq!(get(&runtime, &pool, "/users/1/cart"), "a");
 
     let mut settings = BackendSettings::new(Source::List(listed(&[&b])));
@@ -194,17 +194,28 @@ fn start_of_a_pool_that_fails_names_the_reason() {
         });
         options.timeout = Duration::from_millis(200);
     };
-    assert_fails(&missing_file, "backends.file");
+    assert_fails(&missing_file, "`routing.failover` is not set");
+    let missing_file_of_store = |options: &mut BackendPoolOptions| {
+        missing_file(options);
+        options.routing.failover = Some(false);
+    };
+    assert_fails(&missing_file_of_store, "backends.file");
 }
 
-fn options_for(list: Vec<ListedBackend>) -> BackendPoolOptions {
+pub(crate) fn options_for(list: Vec<ListedBackend>) -> BackendPoolOptions {
     let route = RouteOptions::path("/users/{id}/**", "id").unwrap();
     let mut options = BackendPoolOptions::new(Source::List(list), [route]);
     options.timeout = TIMEOUT;
     options
 }
 
-fn listed(servers: &[&Server]) -> Vec<ListedBackend> {
+fn with_failover(list: Vec<ListedBackend>) -> BackendPoolOptions {
+    let mut options = options_for(list);
+    options.routing.failover = Some(true);
+    options
+}
+
+pub(crate) fn listed(servers: &[&Server]) -> Vec<ListedBackend> {
     servers.iter().map(|server| backend(server.name, server)).collect()
 }
 

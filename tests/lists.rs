@@ -258,7 +258,8 @@ fn backend_list_change_under_load_fails_no_request() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut source = File(dir.path().join("servers.yaml"));
     source.list(&[(one, 1), (two, 1), (three, 1)]);
-    let proxy = with_backends(dir.path(), &format!("{}  hold_removed: 1s\n", source.settings()));
+    let proxy =
+        with_backends(dir.path(), &format!("{}  failover: true\n  hold_removed: 1s\n", source.settings()));
     let before = owners(&proxy);
     let load = ReadLoad::start(&proxy);
     // Waits until `taker` has as many keys as `wanted` says, and checks that keys moved to no other server.
@@ -289,7 +290,7 @@ fn check_outages(mut source: impl Source) {
     let entries = servers.each_ref().map(|server| (server, 1));
     let dir = tempfile::tempdir().expect("a directory");
     source.list(&entries);
-    let hold_removed = format!("  hold_removed: {}s\n", HOLD_REMOVED.as_secs());
+    let hold_removed = format!("  failover: true\n  hold_removed: {}s\n", HOLD_REMOVED.as_secs());
     let proxy = with_backends(dir.path(), &(source.settings() + &hold_removed));
     let before = owners(&proxy);
     let load = ReadLoad::with_interval(&proxy, Duration::from_secs(1));

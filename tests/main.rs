@@ -64,5 +64,6 @@ mod tables;
 mod tls;
 mod upstream_tls;
 mod whole;
+mod without_failover;
 mod words;
 mod zones;

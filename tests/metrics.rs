@@ -138,7 +138,7 @@ fn failure_counters_of_every_node_exist_before_its_first_request() {
     let (address, file) = (server.address, dir.path().join("chat.yaml"));
     fs::write(&file, format!("chat-1: '{address}'\n")).unwrap();
     let text = format!(
-        "backends: {{ list: {{ web-1: '{address}' }} }}\npools: {{ chat: {{ file: '{}' }} }}\n\
+        "backends: {{ list: {{ web-1: '{address}' }} }}\npools: {{ chat: {{ file: '{}', failover: true }} }}\n\
          routes: [{{ match: {{ path: /live }}, pool: chat }}, {{ key: {{ query: id }} }}]\n",
         file.display()
     );

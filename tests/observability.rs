@@ -52,8 +52,10 @@ fn alerts_fire_for_failed_requests_missing_replicas_and_few_file_descriptors() {
     let file = dir.path().join("servers.yaml");
     fs::write(&file, list(&[&server]).replace("    ", "")).unwrap();
     // A health check would fail while the first request waits for a restart.
-    let proxy =
-        with_backends(dir.path(), &format!("  file: {}\n  health: {{ check: none }}\n", file.display()));
+    let proxy = with_backends(
+        dir.path(),
+        &format!("  failover: true\n  file: {}\n  health: {{ check: none }}\n", file.display()),
+    );
     let targets = [("proxy", proxy.admin.as_str())];
     Targets(&targets).assert_alerts(&[], wait);
     fs::write(&file, "web-1: [").unwrap();

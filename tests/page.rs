@@ -57,7 +57,11 @@ fn admin_page_for_plain_http_backends_shows_servers_and_not_partitions() {
         .collect();
     let dir = tempfile::tempdir().expect("a directory");
     // Nothing listens at port 1.
-    let proxy = in_front_of(dir.path(), &servers.iter().collect::<Vec<_>>(), "    app-40: '127.0.0.1:1'\n");
+    let proxy = in_front_of(
+        dir.path(),
+        &servers.iter().collect::<Vec<_>>(),
+        "    app-40: '127.0.0.1:1'\n  failover: true\n",
+    );
     let client = Client::new();
     for user in 0..400 {
         client.get(&format!("{}/users/u{user}/cart", proxy.url));
@@ -77,7 +81,7 @@ fn admin_page_shows_all_pools_with_their_servers_routes_and_tables() {
     let file = format!(
         "\
 pools:
-  chat: {{ list: {{ chat-1: '{}', chat-2: '127.0.0.1:1', chat-3: '{}' }} }}
+  chat: {{ list: {{ chat-1: '{}', chat-2: '127.0.0.1:1', chat-3: '{}' }}, failover: true }}
   web: {{ list: {{ web-1: '{}' }} }}
 tables: {{ hotels: {{ file: '{}' }} }}
 routes:

@@ -40,7 +40,7 @@ fn hanging(name: &'static str) -> Server {
 
 fn pools(chat: &str, web: &str, pictures: &Server, slow: &Server) -> String {
     format!(
-        "pools:\n  chat: {{ list: {chat}, health: {{ interval: 200ms }} }}\n  web: {{ list: {web} }}\n  pictures: \
+        "pools:\n  chat: {{ list: {chat}, failover: true, health: {{ interval: 200ms }} }}\n  web: {{ list: {web} }}\n  pictures: \
          ['{}']\n  slow: {{ list: {}, upstream: {{ total_timeout: 2s }} }}\n{ROUTES}",
         pictures.address,
         servers(&[slow])
@@ -289,7 +289,7 @@ fn pool_keeps_its_servers_if_a_reload_finds_their_list_file_missing() {
     fs::write(&list, format!("web-1: '{}'\n", web.address)).unwrap();
     let file = |settings: &str, dead_percent_max: u32| {
         format!(
-            "pools:\n  web: {{ file: {}, {settings} }}\n  weak: {{ list: {weak}, health: {{ path: /up, interval: 100ms, \
+            "pools:\n  web: {{ file: {}, failover: true, {settings} }}\n  weak: {{ list: {weak}, health: {{ path: /up, interval: 100ms, \
              fast_interval: 50ms }}, outlier: {{ dead_percent_max: {dead_percent_max} }} }}\nroutes: [{{ match: {{ path: \
              /weak }}, pool: weak }}, {{ pool: web }}]\n",
             list.display()

@@ -183,7 +183,7 @@ fn reload_that_changes_the_backends_under_load_fails_no_request() {
     let path = dir.path().join("servers.yaml");
     fs::write(&path, list(&[one, two, three]).replace("    ", "")).expect("a file");
     let three_listed = format!("  list:\n{}", list(&[one, two, three]));
-    let proxy = with_backends(dir.path(), &three_listed);
+    let proxy = with_backends(dir.path(), &format!("  failover: true\n{three_listed}"));
     let file = dir.path().join("proxy.yaml");
     let original = fs::read_to_string(&file).expect("the proxy's file");
     let reload = |backends: &str| -> Output {
@@ -254,7 +254,7 @@ fn reload_keeps_the_connections_to_servers_that_stay_in_the_list() {
     let dir = tempfile::tempdir().expect("a directory");
     let unchecked = "  health: { check: none }\n";
     let two_listed = format!("  list:\n{}{unchecked}", list(&[one, two]));
-    let proxy = with_backends(dir.path(), &two_listed);
+    let proxy = with_backends(dir.path(), &format!("  failover: true\n{two_listed}"));
     let file = dir.path().join("proxy.yaml");
     let client = Client::new();
     owners(&client, &proxy);

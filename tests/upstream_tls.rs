@@ -107,14 +107,14 @@ fn reload_changes_tls_and_the_list_in_one_step() {
     let (app, dir) = (Server::start("app"), tempfile::tempdir().expect("a directory"));
     let (dir, shown) = (dir.path(), dir.path().display());
     certificate(dir, "web");
-    let plain = format!("backends: {{ list: {{ app: '{}' }} }}\n", app.address);
+    let plain = format!("backends: {{ failover: true, list: {{ app: '{}' }} }}\n", app.address);
     let backend = proxy(
         dir,
         "backend",
         &format!("{plain}tls: [{{ certificate: {shown}/web.pem, key: {shown}/web.key }}]\n"),
     );
     let encrypted = format!(
-        "backends: {{ list: {{ web-1: '{}' }} }}\nupstream: {{ connect_timeout: 30s, tls: {{ ca: {shown}/web.pem, name: {NAME} }} }}\n",
+        "backends: {{ failover: true, list: {{ web-1: '{}' }} }}\nupstream: {{ connect_timeout: 30s, tls: {{ ca: {shown}/web.pem, name: {NAME} }} }}\n",
         &backend.url["https://".len()..]
     );
     let (front, is_over) = (proxy(dir, "front", &plain), AtomicBool::new(false));

@@ -78,7 +78,7 @@ fn file(zone: &str, backends: &[Server], has_own_zone: bool) -> String {
     let list = backends.iter().map(entry).collect::<Vec<_>>().join(", ");
     format!(
         "router: {{ zone: {zone} }}\n\
-         pools:\n  near: {{ list: {{ {list} }}, own_zone: {has_own_zone} }}\n  all: {{ list: {{ {list} }} }}\n\
+         pools:\n  near: {{ list: {{ {list} }}, failover: true, own_zone: {has_own_zone} }}\n  all: {{ list: {{ {list} }}, failover: true }}\n\
          routes: [{{ pool: near, backup: all, key: {{ target: true }} }}]\n"
     )
 }
@@ -137,7 +137,7 @@ fn hanging_backend(name: &'static str, hangs: &Arc<AtomicBool>, gate: &Gate) -> 
 fn proxy_with_backup(local: &[Server], b1: &Server, health: &str, timeout: &str) -> ZonedProxy {
     let list = Vec::from_iter(local.iter().map(|it| format!("{}: '{}'", it.name, it.address))).join(", ");
     ZonedProxy::start(&format!(
-        "pools:\n  near: {{ list: {{ {list} }}, health: {health} }}\n  far: ['{}']\n\
+        "pools:\n  near: {{ list: {{ {list} }}, failover: true, health: {health} }}\n  far: ['{}']\n\
          routes: [{{ pool: near, backup: far, key: {{ target: true }}, timeouts: {{ total: {timeout} }} }}]\n",
         b1.address
     ))
@@ -191,7 +191,7 @@ fn restart_may_leave_out_the_backends_of_other_zones() {
     fs::write(&path, String::from_iter(backends.iter().map(entry))).unwrap();
     let file = |zone: &str, has_own_zone: bool| {
         format!(
-            "router: {{ zone: {zone} }}\npools: {{ near: {{ file: '{}', own_zone: {has_own_zone} }} }}\n\
+            "router: {{ zone: {zone} }}\npools: {{ near: {{ file: '{}', failover: true, own_zone: {has_own_zone} }} }}\n\
              routes: [{{ pool: near, key: {{ target: true }} }}]\n",
             path.display()
         )

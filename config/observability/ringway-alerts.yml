@@ -224,7 +224,7 @@ groups:
         annotations:
           summary: "The host name of {{ with $labels.pool }}{{ . }}/{{ end }}{{ $labels.node }} does not resolve at {{ $labels.instance }}"
           next: >-
-            Correct the name in the list or in DNS before the next restart, after which other backends would get its keys.
+            Correct the name in the list or in DNS before the next restart, after which the backend gets no requests.
             `ringway status` has the name.
 
       - alert: RingwayBackendDrained

@@ -2,8 +2,7 @@
 listen:
   data: ${LISTEN:-127.0.0.1:8080}
   admin: ${ADMIN_LISTEN:-127.0.0.1:8081}
-# Each tenant's data exists once, so no other backend may stand in.
-cluster: { replicas: 1 }
+# Each tenant's data exists once, so `failover` stays off.
 backends:
   list:
     e1: ${E1:-127.0.0.1:7001}

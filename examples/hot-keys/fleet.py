@@ -44,7 +44,7 @@ RINGWAY = """
 listen: {{ data: "{address}", admin: "127.0.0.1:0" }}
 edge: {{ workers: 2 }}
 routes: [{{ key: {{ target: true }}, spread: {spread} }}]
-backends: {{ list: {caches} }}
+backends: {{ list: {caches}, failover: true }}  # any cache can fetch any page
 """
 HAPROXY = """
 global

@@ -7,6 +7,8 @@ backends:
     web-1: ${WEB_1:-127.0.0.1:3001}
     web-2: ${WEB_2:-127.0.0.1:3002}
     web-3: ${WEB_3:-127.0.0.1:3003}
+  # The backends keep nothing, so any of them can serve any user.
+  failover: true
 routes:
   # All requests of a user go to the same backend.
   - { name: users, match: { path: "/users/{id}" }, key: { path: id } }

@@ -31,6 +31,7 @@ RINGWAY = f"""
 listen: {{ data: "127.0.0.1:{PORT}", admin: "{ADMIN}" }}
 routes: [{{ key: {{ target: true }} }}]
 backends:
+  failover: true  # any cache can fetch any page
   slow_start: {SLOW_START}
   list:
 """

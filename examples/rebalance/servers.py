@@ -27,6 +27,7 @@ START_SECONDS_MAX = 120
 RINGWAY = """
 listen: {{ data: "127.0.0.1:{port}", admin: "{admin}" }}
 backends:
+  failover: true  # the values are only cached
   list:
 {servers}
 routes:

@@ -1,4 +1,4 @@
-# Three HTTP backends keep values in memory. A fourth one joins, and then one dies. Needs Python 3.10.
+# Three HTTP backends cache values in memory. A fourth one joins, and then one dies. Needs Python 3.10.
 #   ringway load --scenario examples/rebalance/servers.yaml --report load.html
 # PROXY=nginx or PROXY=haproxy in the environment puts that proxy in ringway's place.
 setup: servers.py start

@@ -1,6 +1,7 @@
 # The proxy of this machine, which ringway-proxy.service runs. As this file is, it sends requests to the storage node of
 # this machine. For HTTP backends instead, replace `cluster` and `gossip` by `backends`: see backends.yaml in
-# /usr/share/doc/ringway/examples. For Redis or Valkey, start from redis.yaml there.
+# /usr/share/doc/ringway/examples. Caches and stateless backends need `failover: true`, and a store must not have it.
+# For Redis or Valkey, start from redis.yaml there.
 #
 # `ringway check /etc/ringway/proxy.yaml` finds mistakes, and `systemctl reload ringway-proxy` applies changes of the
 # routes. All settings: reference-proxy.yaml in the same directory.

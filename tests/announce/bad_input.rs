@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::{Companion, Group, assert_has, example, words};
 use crate::support::{Cluster, eventually, free_port, run};
 
-const PROXY: &str = "backends: { gossip: GROUP }\nroutes: [{ key: { target: true } }]";
+const PROXY: &str = "backends: { gossip: GROUP, failover: true }\nroutes: [{ key: { target: true } }]";
 
 /// Runs a companion to its end. Returns its exit code and its log.
 fn outcome(group: &Group, mut companion: Companion) -> (i32, String) {

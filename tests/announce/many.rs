@@ -15,7 +15,7 @@ const IDLE_TIME: Duration = Duration::from_secs(60);
 #[ignore = "measures time and memory: cargo xtask long companions"]
 fn join_reaches_both_proxies_among_a_hundred_companions() {
     let group = Group::new();
-    let file = "pools: { web: { gossip: GROUP, health: { check: none } } }\nroutes: [{ key: { target: true }, pool: web }]";
+    let file = "pools: { web: { gossip: GROUP, failover: true, health: { check: none } } }\nroutes: [{ key: { target: true }, pool: web }]";
     let proxies = [group.proxy("p1", file), group.proxy("p2", file)];
     let mut all: Vec<Companion> =
         (1..=COMPANIONS + JOINS).map(|number| group.companion(number, "web")).collect();

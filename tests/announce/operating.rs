@@ -8,7 +8,8 @@ use super::{Companion, Group, Proxy, assert_has, words};
 use crate::redis::client::RedisClient;
 use crate::support::{Client, Process, eventually, free_port, refused, ringway, run, run_json, run_ok};
 
-const POOL: &str = "pools: { web: { gossip: GROUP } }\nroutes: [{ key: { target: true }, pool: web }]";
+const POOL: &str =
+    "pools: { web: { gossip: GROUP, failover: true } }\nroutes: [{ key: { target: true }, pool: web }]";
 
 #[test]
 #[ignore = "needs Python"]
@@ -109,7 +110,7 @@ fn status_names_a_suspended_eviction_and_one_command_ends_it_in_all_pools() {
 fn drained_server_serves_while_none_is_active_unless_the_pool_has_misses() {
     let group = Group::new();
     let (mut active, _drained) = (group.cache(1, "web", "--leave"), group.cache(2, "web", ""));
-    let with_misses = POOL.replace("GROUP", "GROUP, replicas: 1, misses: {}") + "\nhold: { time: 100ms }";
+    let with_misses = POOL.replace("failover: true", "replicas: 1, misses: {}") + "\nhold: { time: 100ms }";
     let proxies @ [cache, store] = &[group.proxy("p1", POOL), group.proxy("p2", &with_misses)];
     cache.wait_for_list("s1 s2");
     cache.operate("drain s2");
@@ -148,7 +149,8 @@ fn pools_share_one_group_with_its_plans_and_its_keys() {
     let mut servers =
         [(1, "web"), (2, "web"), (3, "api")].map(|(number, pool)| group.cache(number, pool, ""));
     let proxy = group.proxy("p1", POOL);
-    let both = "pools: { web: { gossip: GROUP }, v2: { gossip: { pool: api } } }
+    let both =
+        "pools: { web: { gossip: GROUP, failover: true }, v2: { gossip: { pool: api }, failover: true } }
 routes: [{ match: { path: /api }, pool: v2 }, { key: { target: true }, pool: web }]";
     proxy.configure(&group, both);
     proxy.operate("reload");

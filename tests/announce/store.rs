@@ -172,7 +172,8 @@ fn store_that_leaves_hands_its_values_over_and_returns_at_its_next_start() {
 fn rolling_restart_of_caches_fails_no_request_and_moves_no_key() {
     let group = Group::new();
     let mut caches = [1, 2, 3].map(|number| group.cache(number, "default", "--grace 1h"));
-    let proxy = group.proxy("p1", "backends: { gossip: GROUP }\nroutes: [{ key: { target: true } }]");
+    let proxy =
+        group.proxy("p1", "backends: { gossip: GROUP, failover: true }\nroutes: [{ key: { target: true } }]");
     let (digest, is_over) = (proxy.wait_for_list("s1 s2 s3"), AtomicBool::new(false));
     std::thread::scope(|scope| {
         let _over = Finally(&is_over);

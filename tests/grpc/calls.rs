@@ -25,7 +25,10 @@ fn streams_share_connections_up_to_the_limit_of_their_server() {
 fn call_waits_for_a_free_stream_at_the_limit_of_connections() {
     let servers = [GrpcServer::start("a")];
     let upstream = HTTP2.replace(" }", ", connections_per_node_max: 1 }");
-    let front = Front::with_file(&format!("backends: {{ {} }}\n{upstream}\n{BY_ROOM}\n", list(&servers)));
+    let front = Front::with_file(&format!(
+        "backends: {{ failover: true, {} }}\n{upstream}\n{BY_ROOM}\n",
+        list(&servers)
+    ));
     let mut talks: Vec<_> = (0..STREAMS_MAX).map(|_| front.channel.talk("r").unwrap()).collect();
     let mut waiting = front.channel.send("Echo", "r", &[]);
     assert!(talks.pop().unwrap().echoes(b"after the call"));
@@ -51,7 +54,7 @@ fn unread_response_has_the_idle_limit_of_its_call_and_not_that_of_the_listener()
     let patient =
         "[{ match: { path: /test.Rooms/slow/Flood }, key: { header: x-room }, timeouts: { idle: 1h } }, ";
     let front = Front::with_file(&format!(
-        "backends: {{ {} }}\n{HTTP2}\n{}\nedge: {{ body_idle_timeout: 2s }}\n",
+        "backends: {{ failover: true, {} }}\n{HTTP2}\n{}\nedge: {{ body_idle_timeout: 2s }}\n",
         list(&servers),
         BY_ROOM.replace('[', patient)
     ));
@@ -89,7 +92,7 @@ fn expired_call_is_no_failure_of_a_server_that_waits_for_its_request() {
 fn request_arrives_whole_while_its_response_is_unread() {
     let servers = [GrpcServer::start("a")];
     let front = Front::with_file(&format!(
-        "backends: {{ {} }}\n{HTTP2}\n{BY_ROOM}\nedge: {{ body_idle_timeout: 1h }}\n",
+        "backends: {{ failover: true, {} }}\n{HTTP2}\n{BY_ROOM}\nedge: {{ body_idle_timeout: 1h }}\n",
         list(&servers)
     ));
     let mut call = front.channel.begin("Echo", "r", &[]).unwrap().end_with(&vec![0; 2 << 20]);
@@ -127,7 +130,8 @@ fn deadlines_and_cancellations_reach_the_server_and_do_not_eject_it() {
 fn expired_calls_are_no_failures_on_a_route_that_expects_errors() {
     let (servers, routes) =
         ([GrpcServer::start("a")], BY_ROOM.replace("name:", "errors_expected: true, name:"));
-    let front = Front::with_file(&format!("backends: {{ {} }}\n{HTTP2}\n{routes}\n", list(&servers)));
+    let front =
+        Front::with_file(&format!("backends: {{ failover: true, {} }}\n{HTTP2}\n{routes}\n", list(&servers)));
     for method in ["Wait", "Watch"] {
         assert_eq!(front.channel.send(method, "r", &[("grpc-timeout", "100m")]).status(), "4 deadline");
     }
@@ -144,7 +148,7 @@ fn timeouts_of_the_file_end_calls_as_deadline_exceeded() {
         [("Wait", ", total_timeout: 200ms }"), ("Watch", " }\nedge: { body_idle_timeout: 200ms }")]
     {
         let front = Front::with_file(&format!(
-            "backends: {{ {} }}\n{}\n{BY_ROOM}\n",
+            "backends: {{ failover: true, {} }}\n{}\n{BY_ROOM}\n",
             list(&servers),
             HTTP2.replace(" }", more)
         ));
@@ -156,8 +160,10 @@ fn timeouts_of_the_file_end_calls_as_deadline_exceeded() {
 fn status_in_trailers_counts_in_metrics_the_access_log_and_the_diagnosis() {
     let (servers, log) = ([GrpcServer::start("a")], tempfile::NamedTempFile::new().unwrap());
     let access_log = format!("access_log: {{ to: {}, format: json }}", log.path().display());
-    let front =
-        Front::with_file(&format!("backends: {{ {} }}\n{HTTP2}\n{BY_ROOM}\n{access_log}\n", list(&servers)));
+    let front = Front::with_file(&format!(
+        "backends: {{ failover: true, {} }}\n{HTTP2}\n{BY_ROOM}\n{access_log}\n",
+        list(&servers)
+    ));
     let call = |code| assert_eq!(front.channel.send("Echo", "r", &[("x-code", code)]).status(), code);
     for (code, name, class, count) in
         [("0", "OK", "2xx", 2), ("5", "NOT_FOUND", "4xx", 3), ("13", "INTERNAL", "5xx", 9)]
@@ -225,7 +231,7 @@ fn pools_speak_their_own_protocols_and_tls_names_h2() {
     let tls = format!("tls: [{{ certificate: {pair}.pem, key: {pair}.key }}]");
     let encrypted = crate::support::plain::with_file(
         dir.path(),
-        &format!("backends: {{ {} }}\n{HTTP2}\n{BY_ROOM}\n{tls}\n", list(&servers)),
+        &format!("backends: {{ failover: true, {} }}\n{HTTP2}\n{BY_ROOM}\n{tls}\n", list(&servers)),
     );
     let front = Front::with_file(&format!(
         "{HTTP2}\npools:\n  web: {{ list: {{ w: '{}' }}, upstream: {{ protocol: http1 }} }}\n  \

@@ -238,7 +238,7 @@ fn calls_with_short_deadlines_leave_a_server_that_completes_no_handshake() {
         server.address
     );
     let front = Front::with_file(&format!(
-        "backends: {{ {list} }}\nupstream: {{ protocol: http2 }}\noutlier: {{ failures: 1000 }}\n{BY_ROOM}\n"
+        "backends: {{ failover: true, {list} }}\nupstream: {{ protocol: http2 }}\noutlier: {{ failures: 1000 }}\n{BY_ROOM}\n"
     ));
     let call =
         |room: u32| front.channel.send("Echo", &room.to_string(), &[("grpc-timeout", "300m")]).status();
@@ -266,7 +266,7 @@ fn server_of_the_other_protocol_gets_a_message_with_the_setting() {
     let (web, servers) = (Server::start("web"), [GrpcServer::start("a")]);
     for front in [
         in_front_of(web.address, HTTP2),
-        Front::with_file(&format!("backends: {{ {} }}\n{BY_ROOM}\n", list(&servers))),
+        Front::with_file(&format!("backends: {{ failover: true, {} }}\n{BY_ROOM}\n", list(&servers))),
     ] {
         eventually("the response names it", || {
             Client::new().get(&front.proxy.url).text().contains("`upstream.protocol").then_some(())

@@ -30,7 +30,7 @@ struct Front {
 
 impl Front {
     fn of(servers: &[GrpcServer]) -> Self {
-        Self::with_file(&format!("backends: {{ {} }}\n{HTTP2}\n{BY_ROOM}\n", list(servers)))
+        Self::with_file(&format!("backends: {{ failover: true, {} }}\n{HTTP2}\n{BY_ROOM}\n", list(servers)))
     }
 
     fn with_file(text: &str) -> Self {

@@ -186,7 +186,7 @@ fn rolling_restarts_fail_no_unary_call_and_leave_each_room_at_one_server() {
     let mut servers = ["a", "b", "c"].map(GrpcServer::start);
     // A proxy that did not end its streams would outlast the test.
     let edge = "edge: { accept_grace: 0s, drain_time: 10m }";
-    let file = format!("backends: {{ {} }}\n{HTTP2}\n{BY_ROOM}\n{edge}\n", list(&servers));
+    let file = format!("backends: {{ failover: true, {} }}\n{HTTP2}\n{BY_ROOM}\n{edge}\n", list(&servers));
     let mut fronts = [(); 2].map(|()| Front::with_file(&file));
     let clients = Clients {
         channels: RwLock::new(fronts.each_ref().map(|front| front.channel.clone())),

@@ -34,7 +34,8 @@ fn start_pod(api: &FakeApi) -> (PodProxy, String) {
         .replace("[::]:8080", &format!("127.0.0.1:{data}\", admin: \"127.0.0.1:{admin}"))
         .replace("[::]:8083", &format!("127.0.0.1:{probes}"));
     let patient = "upstream: { total_timeout: 3m, head_timeout: 3m }";
-    let file = format!("{settings}backends: {{ {} }}\n{ROUTES}\n{patient}\n", api.source("service: cache"));
+    let source = api.source("service: cache");
+    let file = format!("{settings}backends: {{ {source}, failover: true }}\n{ROUTES}\n{patient}\n");
     let (pod, probes) =
         (PodProxy::start_as(ringway(), &file, [data, admin]), format!("http://127.0.0.1:{probes}"));
     eventually("the pod is ready", || (probe(&probes, "readyz") == Some(200)).then_some(()));
@@ -121,14 +122,19 @@ fn listeners_of_a_pod_start_on_a_kernel_without_ipv6() {
     }
 }
 
-/// The objects for these values, or Helm's error.
-fn render(values: &str) -> Result<String, String> {
-    render_chart(&packaging("helm/ringway"), values)
+/// The objects for these values and `failover: true`, or Helm's error.
+pub(super) fn render(values: &str) -> Result<String, String> {
+    render_chart(&packaging("helm/ringway"), values, &["--set=failover=true"])
 }
 
-pub(super) fn render_chart(chart: &Path, values: &str) -> Result<String, String> {
+/// The objects for exactly these values, or Helm's error.
+fn render_exactly(values: &str) -> Result<String, String> {
+    render_chart(&packaging("helm/ringway"), values, &[])
+}
+
+pub(super) fn render_chart(chart: &Path, values: &str, options: &[&str]) -> Result<String, String> {
     let mut helm = Command::new("helm");
-    helm.args(["template", "web", "--namespace=shop", "--values=-"]).arg(chart);
+    helm.args(["template", "web", "--namespace=shop", "--values=-"]).args(options).arg(chart);
     let output = finish_with(helm, TIMEOUT, values.as_bytes());
     let [objects, error] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
     if output.status.success() { Ok(objects) } else { Err(error) }
@@ -220,6 +226,69 @@ fn proxy_has_the_zone_of_its_pod_unless_the_configuration_has_one() {
     assert_eq!(objects.matches("name: RINGWAY_ZONE").count(), 1);
     let objects = render("service: { trafficDistribution: PreferClose }").unwrap();
     assert_has(&objects, "trafficDistribution: PreferClose");
+}
+
+#[test]
+#[ignore = "needs Helm: cargo xtask long kubernetes"]
+fn chart_demands_failover_only_where_the_configuration_needs_it() {
+    let pods = "kubernetes: { service: a }";
+    let by_host = "key: { host: true }";
+    for (config, path) in [
+        ("null".to_owned(), "backends"),
+        (format!("{{ pools: {{ a: {{ {pods} }} }}, routes: [{{ pool: a, {by_host} }}] }}"), "pools.a"),
+        (format!("{{ pools: {{ a: {{ {pods} }} }}, routes: [{{ table: t, {by_host} }}] }}"), "pools.a"),
+    ] {
+        let error = render_exactly(&format!("config: {config}")).unwrap_err();
+        assert_has(&error, &format!("`{path}` needs the value `failover`"));
+    }
+    for (settings, route) in [
+        ("failover: false", by_host),
+        ("slow_start: 10s", by_host),
+        ("misses: { ask_former_owner: 1h }", by_host),
+        ("", "key: { sticky_cookie: visit }"),
+        ("", "key: { host: true }, spread: true"),
+        ("", "name: keyless"),
+    ] {
+        let values = format!("config: {{ backends: {{ {pods}, {settings} }}, routes: [{{ {route} }}] }}");
+        let objects = render_exactly(&values).unwrap();
+        assert_eq!(objects.contains("failover:"), settings.contains("failover:"), "{values}");
+    }
+}
+
+#[test]
+#[ignore = "needs Helm: cargo xtask long kubernetes"]
+fn value_failover_reaches_each_pool_with_keys_that_has_no_own_setting() {
+    let routes = "routes: [{ pool: a, key: { host: true } }, { pool: b, key: { host: true } }, { pool: c }]";
+    let others = "b: { dns: { srv: b. }, failover: false }\n    c: { dns: { srv: c. } }";
+    for pool in ["a: { dns: { srv: a. } }", "a: # caches\n      list: ['a:1']"] {
+        for style in ["", "|"] {
+            let values = format!("config: {style}\n  pools:\n    {pool}\n    {others}\n  {routes}\n");
+            let objects = render(&values).unwrap();
+            let counts = ["failover: true", "failover: false"].map(|text| objects.matches(text).count());
+            assert_eq!(counts, [1, 1], "{values}");
+        }
+    }
+    let short_form = format!("  pools: {{ a: ['a:1'] }}\n  {routes}\n");
+    assert_has(&render(&format!("config:\n{short_form}")).unwrap(), "failover: true");
+    assert_has(&render(&format!("config: |\n{short_form}")).unwrap_err(), "into `pools.a` yourself");
+}
+
+#[test]
+#[ignore = "needs Helm: cargo xtask long kubernetes"]
+fn state_file_has_a_volume_without_failover_or_with_a_table() {
+    for (values, volume) in [
+        ("failover: true", None),
+        ("failover: false", Some("emptyDir")),
+        ("config: { routes: [1], tables: { t: { file: t.csv } } }", Some("emptyDir")),
+        ("{ failover: false, persistence: { existingClaim: kept } }", Some("claimName: \"kept\"")),
+    ] {
+        let objects = render_exactly(values).unwrap();
+        assert_eq!(objects.contains("STATE_DIRECTORY"), volume.is_some(), "{values}");
+        assert_eq!(objects.contains("mountPath: /var/lib/ringway-state"), volume.is_some(), "{values}");
+        if let Some(volume) = volume {
+            assert_has(&objects, volume);
+        }
+    }
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::chart::render_chart;
+use super::chart::{render, render_chart};
 use super::control_plane::{ControlPlane, in_own_network};
 use super::packaging;
 use crate::support::succeed;
@@ -16,7 +16,8 @@ const CONTAINER: &str = "image: other, resources: { requests: { cpu: 10m } }, \
     securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }";
 
 /// Values, the kinds of objects that they change, a JSONPath in these objects, and its result.
-const NEW_VALUES: [[&str; 4]; 8] = [
+const NEW_VALUES: [[&str; 4]; 9] = [
+    ["persistence: { existingClaim: kept }", "deployment", "..claimName", "kept"],
     [
         "service: { portName: grpc, appProtocol: kubernetes.io/h2c }",
         "service",
@@ -75,9 +76,9 @@ fn values_of_the_released_chart_render_the_same_objects() {
         "{ volumes: [{ name: tls }], volumeMounts: [{ name: tls }], env: [{ name: A }], podLabels: null }",
         "config: \"pools: { a: { kubernetes: { namespace: b }, redis: { listen: '[::]:6380' } } }\"",
     ] {
-        let before =
-            render_chart(&released, values).unwrap().replace(RELEASED_VERSION, env!("CARGO_PKG_VERSION"));
-        let now = render_chart(&packaging("helm/ringway"), values).unwrap();
+        let before = render_chart(&released, values, &[]).unwrap();
+        let before = before.replace(RELEASED_VERSION, env!("CARGO_PKG_VERSION"));
+        let now = render(values).unwrap();
         assert_eq!(without_additions(&now), without_additions(&before), "{values}");
     }
 }
@@ -91,7 +92,8 @@ fn each_new_value_installs_and_upgrades() {
         std::os::unix::fs::symlink(packaging("helm/ringway"), plane.dir.path().join("chart")).unwrap();
         let try_values = |rows: &[[&str; 4]], upgrade_options: &str| {
             let values: Vec<_> = rows.iter().map(|[values, ..]| *values).collect();
-            plane.write("values.yaml", &values.join("\n").replace("CONTAINER", CONTAINER));
+            let text = values.join("\n").replace("CONTAINER", CONTAINER);
+            plane.write("values.yaml", &format!("failover: true\n{text}"));
             let check_and_uninstall = || {
                 for [values, kinds, path, expected] in rows {
                     assert_eq!(
@@ -117,10 +119,17 @@ fn each_new_value_installs_and_upgrades() {
     });
 }
 
-/// The lines of the objects, except for the number of workers, the zone, and the checksum that covers both.
+/// The lines of the objects, except for the number of workers, the zone, `failover`, and the checksum that covers them.
 fn without_additions(objects: &str) -> Vec<&str> {
-    let additions =
-        [" workers: ", "checksum/config", " router:", "RINGWAY_ZONE", " env:", "metadata.labels["];
+    let additions = [
+        " workers: ",
+        " failover: ",
+        "checksum/config",
+        " router:",
+        "RINGWAY_ZONE",
+        " env:",
+        "metadata.labels[",
+    ];
     objects.lines().filter(|line| additions.iter().all(|part| !line.contains(part))).collect()
 }
 

@@ -39,7 +39,7 @@ struct PodProxy {
 impl PodProxy {
     /// Starts a proxy whose `backends` has these settings.
     fn start(backends: &str) -> Self {
-        Self::with_file(&format!("backends: {{ {backends} }}\n{ROUTES}"))
+        Self::with_file(&format!("backends: {{ failover: true, {backends} }}\n{ROUTES}"))
     }
 
     fn with_file(text: &str) -> Self {

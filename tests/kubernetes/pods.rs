@@ -21,8 +21,9 @@ fn three_pods(more: &str, routes: &str) -> (FakeApi, [Server; 3], PodProxy) {
     let (api, pods) = (FakeApi::start(), ["a", "b", "c"].map(Server::start));
     pods.iter().for_each(|pod| api.set_pod(pod.name, pod.address, Ready));
     let backends = format!("{}, hold_removed: 1h, {more}", api.source("service: cache, port: http"));
-    let mut proxy =
-        PodProxy::with_file(&format!("backends: {{ {backends} }}\nhold: {{ time: 10ms }}\n{routes}"));
+    let mut proxy = PodProxy::with_file(&format!(
+        "backends: {{ failover: true, {backends} }}\nhold: {{ time: 10ms }}\n{routes}"
+    ));
     proxy.wait_for_backends("a b c");
     // The map shows a moment before the proxy is ready, and the hold is too short to hide that.
     proxy.process.ready();
@@ -83,7 +84,7 @@ fn open_request_of_a_removed_pool_is_not_repeated() {
     let (api, gate) = (FakeApi::start(), Gate::default());
     let b = pod_that_resets(gate.clone());
     api.set_pod("b", b.address, Ready);
-    let pools = format!("pools: {{ former: {{ {} }} }}", api.source("service: cache"));
+    let pools = format!("pools: {{ former: {{ failover: true, {} }} }}", api.source("service: cache"));
     let routes = "routes: [{ pool: former, key: { target: true } }]";
     let proxy = PodProxy::with_file(&format!("{pools}\n{ONE_PATIENT_WORKER}\n{routes}"));
     eventually("the pod responds", || (Client::new().get(&proxy.url).text() == "b").then_some(()));
@@ -105,7 +106,8 @@ fn open_request_is_not_repeated_at_the_address_of_a_gone_pod() {
         let b = pod_that_resets(gate.clone());
         api.set_pod("a", a.address, Starting);
         api.set_pod("b", b.address, Ready);
-        let backends = format!("backends: {{ {}, hold_removed: 1h }}", api.source("service: cache"));
+        let backends =
+            format!("backends: {{ {}, failover: true, hold_removed: 1h }}", api.source("service: cache"));
         let proxy = PodProxy::with_file(&format!("{backends}\n{ONE_PATIENT_WORKER}\n{ROUTES}"));
         proxy.wait_for_backends("a:stopped b");
         assert_eq!(Client::new().get(&proxy.url).text(), "b");
@@ -142,7 +144,7 @@ fn pool_with_a_new_placement_and_no_usable_list_does_not_keep_its_former_pods() 
     api.set_pod("a", pod.address, Ready);
     let (right, wrong) = (api.source("service: cache"), api.source("service: cache, port: htpp"));
     let routes = "routes: [{ pool: p, key: { target: true } }]\nhold: { time: 10ms }";
-    let proxy = PodProxy::with_file(&format!("pools: {{ p: {{ {right} }} }}\n{routes}"));
+    let proxy = PodProxy::with_file(&format!("pools: {{ p: {{ failover: true, {right} }} }}\n{routes}"));
     for faulty in
         [format!("{wrong}, replicas: 2"), format!("{right}, placement: haproxy, ring_name: '{{id}}'")]
     {
@@ -267,7 +269,9 @@ fn proxy_follows_a_burst_of_changes_to_130_pods_and_refuses_5000() {
 fn pools_share_one_watch_which_outlasts_reloads() {
     let (api, pods) = (FakeApi::start(), ["a", "b"].map(Server::start));
     let file = |numbers: std::ops::Range<usize>| {
-        let pool = |number| format!("p{number}: {{ {} }}", api.source(&format!("service: s{number}")));
+        let pool = |number| {
+            format!("p{number}: {{ failover: true, {} }}", api.source(&format!("service: s{number}")))
+        };
         let route =
             |number| format!("{{ match: {{ path: /{number} }}, pool: p{number}, key: {{ target: true }} }}");
         let (pools, routes): (Vec<_>, Vec<_>) = numbers.map(|number| (pool(number), route(number))).unzip();

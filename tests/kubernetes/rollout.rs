@@ -97,7 +97,7 @@ fn upgrade_and_uninstall_chart(plane: &ControlPlane) {
         || plane.run("kubectl get deployment ringway -o=jsonpath={.spec.template.metadata.annotations}");
     let before = checksum();
     plane.run(
-        "helm upgrade ringway chart/ --set=rbac.create=false,dashboard.enabled=true \
+        "helm upgrade ringway chart/ --set=rbac.create=false,dashboard.enabled=true,failover=true \
          --set=config.backends.kubernetes.service=cache,config.routes[0].key.host=true",
     );
     assert_ne!(checksum(), before);

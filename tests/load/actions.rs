@@ -164,7 +164,7 @@ fn misses_and_moved_keys_from_the_admin_listener_equal_the_counts_of_the_servers
         let list = String::from_iter((0..count).map(line));
         let listen = "listen: { data: '127.0.0.1:0', admin: '127.0.0.1:0' }";
         let text = format!(
-            "{listen}\nbackends: {{ list: {{ {list} }} }}\nroutes: [{{ key: {{ header: X-User }} }}]\n"
+            "{listen}\nbackends: {{ failover: true, list: {{ {list} }} }}\nroutes: [{{ key: {{ header: X-User }} }}]\n"
         );
         fs::write(dir.path().join(file), text).unwrap();
     }

@@ -213,7 +213,7 @@ fn chosen_status_is_repeated_at_the_next_server_unless_that_could_do_harm() {
 fn backup_pool_serves_only_while_the_own_servers_are_away() {
     let (own, spare) = (Server::start("own"), echoing("spare"));
     let site = Site::start(&format!(
-        "backends:\n  list:\n{}pools: {{ spare: [\"{}\"] }}\nroutes: [{{ key: {{ query: k }}, without_key: any, backup: spare }}]\n",
+        "backends:\n  failover: true\n  list:\n{}pools: {{ spare: [\"{}\"] }}\nroutes: [{{ key: {{ query: k }}, without_key: any, backup: spare }}]\n",
         list(&[&own]),
         spare.address
     ));

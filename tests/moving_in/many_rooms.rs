@@ -114,7 +114,7 @@ impl Choir {
         let list: String = (0..listed).map(line).collect();
         let slow_start = std::env::var("RINGWAY_SLOW_START").unwrap_or_else(|_| "0s".to_owned());
         format!(
-            "routes: [{{ match: {{ path: '/{{room}}/**' }}, key: {{ path: room }} }}]\nbackends:\n  slow_start: {slow_start}\n  list:\n{list}"
+            "routes: [{{ match: {{ path: '/{{room}}/**' }}, key: {{ path: room }} }}]\nbackends:\n  failover: true\n  slow_start: {slow_start}\n  list:\n{list}"
         )
     }
 

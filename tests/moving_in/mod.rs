@@ -73,7 +73,7 @@ impl Site {
     /// Starts a proxy with these servers in `backends`, and further lines.
     fn in_front_of(servers: &[Server], lines: &str) -> Self {
         Self::start(&format!(
-            "backends:\n  list:\n{}{lines}\n",
+            "backends:\n  failover: true\n  list:\n{}{lines}\n",
             plain::list(&servers.iter().collect::<Vec<_>>())
         ))
     }

@@ -77,7 +77,7 @@ const ROUTE: &str = "{ match: { path: '/{room}/**' }, key: { path: room }";
 fn room_returns_from_the_backup_together_with_its_requests() {
     let (own, spare) = (start("own"), start("spare"));
     let site = Site::start(&format!(
-        "backends:\n  list:\n{}pools: {{ spare: ['{}'] }}\nroutes: [{ROUTE}, backup: spare }}]\n",
+        "backends:\n  failover: true\n  list:\n{}pools: {{ spare: ['{}'] }}\nroutes: [{ROUTE}, backup: spare }}]\n",
         list(&[&own]),
         spare.address
     ));
@@ -240,7 +240,7 @@ fn connections_end_when_a_reload_gives_their_route_rooms_or_their_pool_another_h
     ] {
         let list = list(&servers.each_ref());
         let site = Site::start(&format!(
-            "pools:\n p:\n  hash_seed: 1\n  list:\n{list}routes: [{{ {key}pool: p }}]\n"
+            "pools:\n p:\n  failover: true\n  hash_seed: 1\n  list:\n{list}routes: [{{ {key}pool: p }}]\n"
         ));
         let member = Member::join(&site, "/ws/1?r=1");
         site.edit(before, after);

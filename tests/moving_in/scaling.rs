@@ -27,8 +27,9 @@ fn keys_stay_while_new_backends_refuse_connections_except_with_misses() {
         format!("   {}: {{ address: '127.0.0.1:{port}', zone: z{} }}\n", &"abcdef"[at..=at], at % 3)
     };
     let old: String = (0..4).map(|at| line(at, servers[at].address.port())).collect();
-    let site =
-        Site::start(&format!("pools:\n p:\n  list:\n{old}routes: [{{ pool: p, key: {{ query: k }} }}]\n"));
+    let site = Site::start(&format!(
+        "pools:\n p:\n  failover: true\n  list:\n{old}routes: [{{ pool: p, key: {{ query: k }} }}]\n"
+    ));
     let before = site.backends_of_keys("/");
     site.edit("routes", &format!("{}{}routes", line(4, free_port()), line(5, free_port())));
     assert_eq!(site.backends_of_keys("/"), before);

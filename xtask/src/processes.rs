@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::Child;
+use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -18,6 +18,14 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(300);
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two polls of a process.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Gives a proxy an empty state directory beside its log. Runs reuse one file for lists and tables of every size, and the
+/// proxy would wait for a commit of the difference.
+pub(crate) fn start_without_state(command: &mut Command, log: &Path) {
+    let directory = log.with_extension("state");
+    let _ = fs::remove_dir_all(&directory);
+    command.env("STATE_DIRECTORY", directory);
+}
 
 /// An empty directory in `target`, for logs and data.
 pub(crate) fn new_dir(name: &str) -> Result<PathBuf> {
@@ -45,6 +53,7 @@ impl LoggedProcess {
         // With `setpriv` the kernel ends the process also when xtask is killed.
         let mut command = run::command("setpriv", &["--pdeathsig", "TERM"]);
         command.arg(program).args(args).current_dir(dir).stdout(file.try_clone()?).stderr(file);
+        start_without_state(&mut command, &log);
         let child = command.spawn().with_context(|| format!("cannot start {name}"))?;
         Ok(Self { name: name.to_owned(), child, log })
     }

@@ -115,7 +115,7 @@ impl Soak {
         write("servers.yaml", servers.list(0))?;
         let front = format!(
             "listen: {{ data: \"{FRONT}:{DATA}\", admin: \"{FRONT}:{ADMIN}\" }}\n\
-             backends: {{ file: ./servers.yaml, hold_removed: 0s }}\n\
+             backends: {{ file: ./servers.yaml, failover: true, hold_removed: 0s }}\n\
              routes: [{{ key: {{ target: true }} }}]\n"
         );
         write("front.yaml", front)?;

@@ -111,6 +111,6 @@ fn balancer_file(drained: Option<usize>) -> String {
     };
     let (list, host) = ((NODES..MEMBERS).map(entry).collect::<Vec<_>>().join(", "), host(BALANCER));
     format!(
-        "listen: {{ data: \"{host}:{DATA}\", admin: \"{host}:{ADMIN}\" }}\nbackends: {{ list: {{ {list} }} }}\n{ROUTES}"
+        "listen: {{ data: \"{host}:{DATA}\", admin: \"{host}:{ADMIN}\" }}\nbackends: {{ failover: true, list: {{ {list} }} }}\n{ROUTES}"
     )
 }

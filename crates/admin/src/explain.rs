@@ -455,6 +455,9 @@ fn choose<'m>(
         PickOutcome::NoOwner => (None, "the partition has no owner: no backend is known yet".to_owned()),
         PickOutcome::NoLiveOwner => {
             let consequence = match map.settings().ownership {
+                _ if state.kind == PoolKind::BackendsWithoutFailover => {
+                    "without `failover`, requests get 503 unless the first owner returns while they wait"
+                }
                 Ownership::Derived => {
                     "no other node replaces it in derived ownership; requests get 503 until it is back"
                 }

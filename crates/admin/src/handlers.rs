@@ -23,9 +23,9 @@ use super::dump::Leftovers;
 use super::routes::AdminPage;
 use super::views::PartitionContext;
 use super::{
-    AdminSources, AdminState, BODY_BYTES_MAX, announced, backup, browser, compaction, desired, dump, explain,
-    explain_keys, force, hot, keys, moves, orders, overview, plans, pools, protocols, ready, restart, tables,
-    views,
+    AdminSources, AdminState, BODY_BYTES_MAX, CommitView, announced, backup, browser, compaction, desired,
+    dump, explain, explain_keys, force, hot, keys, moves, orders, overview, plans, pools, protocols, ready,
+    restart, tables, views,
 };
 use crate::ui;
 
@@ -69,7 +69,7 @@ pub(super) async fn answer(
     }
     match pools::state_for(state, pool, &page).await {
         Ok(state)
-            if !state.sources.protocol.traits().fails_over
+            if state.sources.protocol.traits().supervises_backends()
                 && (matches!(page, AdminPage::Plans | AdminPage::Commit(_))
                     || matches!(page, AdminPage::Order(..)) && state.sources.view().servers.is_none()) =>
         {
@@ -183,13 +183,7 @@ async fn change(
     let map = sources.snapshot.load();
     let by = format!("{peer} at {}", sources.id);
     match page {
-        AdminPage::Commit(digest) => match tables::commit(sources, digest, &by).await {
-            Some(result) => json_or_refusal(result),
-            None => json_or_refusal(match protocols::commit(sources, digest, &by).await {
-                Some(result) => result,
-                None => plans::commit(sources, &map, digest, &by).await,
-            }),
-        },
+        AdminPage::Commit(digest) => json_or_refusal(commit(sources, &map, digest, &by).await),
         AdminPage::CommitAndMove(digest) => {
             json_or_refusal(protocols::commit_and_move(sources, digest, &body, &by).await)
         }
@@ -242,6 +236,25 @@ async fn change(
         | AdminPage::Pools
         | AdminPage::TableRows(_)
         | AdminPage::Keys => no_such_page(),
+    }
+}
+
+/// Commits the change of a table or of a pool, or else a plan.
+async fn commit(
+    sources: &AdminSources,
+    map: &Map,
+    digest: &str,
+    by: &str,
+) -> Result<CommitView, AdminRefusal> {
+    // A table and a pool may have the same name.
+    if !protocols::offers(sources, digest)
+        && let Some(result) = tables::commit(sources, digest, by).await
+    {
+        return result;
+    }
+    match protocols::commit(sources, digest, by).await {
+        Some(result) => result,
+        None => plans::commit(sources, map, digest, by).await,
     }
 }
 

@@ -36,6 +36,7 @@ mod handlers;
 pub mod hot;
 mod keys;
 mod listeners;
+mod lists;
 mod moves;
 mod orders;
 mod overview;
@@ -60,6 +61,7 @@ pub use backup::{BACKUP_PARTITIONS_MAX, BackupRequest};
 pub use explain::percent_encode;
 pub use force::{ForceRequest, ForceView, ForcedRow, RefusedRow};
 pub use keys::{InstallRequest, KeyMemberView, KeyRequest, KeyVerb, KeyView, KeysOrderView, KeysView};
+pub use lists::ListProtocol;
 pub use moves::{HOLD_MAX_DEFAULT, RowOrderView, is_of_mover_name};
 pub use orders::{OrderView, PauseView};
 pub use plans::CommitView;
@@ -294,7 +296,8 @@ impl AdminState {
         let misses = pool
             .and_then(|name| routing.pools.get(name))
             .map_or(routing.ask_former_owner, |it| it.ask_former_owner);
-        let kind = PoolKind::of(map, are_plain, misses.is_some());
+        let has_failover = self.sources.protocol.traits().fails_over;
+        let kind = PoolKind::of(map, are_plain, has_failover, misses.is_some());
         let spared = if are_plain { self.overview.failing_nodes(map, failures_min) } else { BTreeSet::new() };
         let ramp = self.sources.ramp.clone().filter(|_| are_plain && misses.is_none());
         RoutingState {

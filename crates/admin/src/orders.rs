@@ -1,6 +1,7 @@
 //! Orders of operators: drain, evict, activate, pause and resume. Each order is checked before it is spread to the
 //! other members. A refusal tells the operator what to do instead.
 
+use ringway_backends::OwnerChanges;
 use ringway_control::{Impairment, Order, OrderPhase, servers};
 use ringway_member::MemberHandle;
 use ringway_topology::{Map, NodeEntry, NodeId, Ownership};
@@ -94,7 +95,8 @@ pub(super) async fn spread_order(
         health: map.node_by_id(node).map(|(_, node)| text::health(node.health).to_owned()),
         is_without_data: map.settings().ownership == Ownership::Derived,
         is_announced: sources.view().servers.is_some(),
-        needs_commit: !sources.protocol.traits().fails_over,
+        needs_commit: sources.protocol.traits().supervises_backends()
+            || sources.view().backends.iter().any(|list| list.owner_changes == OwnerChanges::ByCommit),
     };
     member(sources)?.order(order).await;
     Ok(view)

@@ -39,9 +39,8 @@ impl PoolState {
         protocol: Arc<dyn PoolProtocol>,
     ) -> Self {
         let mut sources = AdminSources::new(id, cluster, pool_routing(name, proxy, settings.clone()));
-        // A protocol without failover checks its servers itself, before it uses them.
-        let fails_over = protocol.traits().fails_over;
-        sources.awaits_checks = Arc::new(move || fails_over && settings.borrow().has_health_checks);
+        let is_supervised = protocol.traits().supervises_backends();
+        sources.awaits_checks = Arc::new(move || !is_supervised && settings.borrow().has_health_checks);
         sources.protocol = protocol;
         sources.ramp = Some(Arc::clone(source.ramp()));
         sources.key_rates = Arc::new(move || source.key_rates());

@@ -35,8 +35,22 @@ pub(super) fn why_not_ready(sources: &AdminSources) -> Option<String> {
 
 /// The protocol of the pool that offers a change under this digest, which is `POOL-HASH`.
 pub(super) fn of_digest(sources: &AdminSources, digest: &str) -> Option<Arc<dyn PoolProtocol>> {
-    let protocol = sources.pools.as_ref()?.protocol(digest.rsplit_once('-')?.0)?;
-    protocol.commit(digest).is_some().then(|| Arc::clone(&protocol))
+    let (name, _) = digest.rsplit_once('-')?;
+    let of_pool = sources.pools.as_ref().and_then(|pools| pools.protocol(name));
+    let mut protocols = Vec::from_iter(of_pool.into_iter().chain([Arc::clone(&sources.protocol)]));
+    protocols.retain(|protocol| protocol.commit(digest).is_some());
+    // The list outside the pools may have the name of a pool.
+    let offering = protocols.iter().find(|protocol| has_finding_with(&***protocol, digest));
+    offering.or(protocols.first()).cloned()
+}
+
+/// Whether a finding of a pool names this digest.
+pub(super) fn offers(sources: &AdminSources, digest: &str) -> bool {
+    of_digest(sources, digest).is_some_and(|protocol| has_finding_with(&*protocol, digest))
+}
+
+fn has_finding_with(protocol: &dyn PoolProtocol, digest: &str) -> bool {
+    protocol.findings().iter().any(|finding| finding.digest.as_deref() == Some(digest))
 }
 
 /// Makes a change that a pool offers. `None`: the digest names no such pool.
@@ -73,8 +87,7 @@ pub(super) async fn commit_and_move(
     let Some((protocol, commit)) =
         protocol.as_deref().and_then(|it| Some((it, it.commit_and_move_by(digest, flags)?)))
     else {
-        let next =
-            "check the digest; a storage cluster moves its keys without `--move`, and a table moves none";
+        let next = "check the digest; a storage cluster moves its keys without `--move`, and tables and HTTP backends move none";
         return Err(AdminRefusal::conflict(
             "not_committed",
             "the digest names no pool whose keys `--move` moves",
@@ -115,7 +128,9 @@ fn committed(
     let name = protocol.traits().name;
     tracing::info!(digest, by, "an operator has committed a change of a pool of {name} servers");
     let pool = digest.rsplit_once('-').map_or(digest, |(pool, _)| pool);
-    sources.events.of_pool(pool).add("committed", digest, format!("{digest} was committed by {by}"));
+    let is_pool = sources.pools.as_ref().is_some_and(|pools| pools.protocol(pool).is_some());
+    let events = if is_pool { sources.events.of_pool(pool) } else { sources.events.clone() };
+    events.add("committed", digest, format!("{digest} was committed by {by}"));
     Ok(CommitView { digest: digest.to_owned(), orders: Vec::new(), replicas: None })
 }
 

@@ -61,8 +61,8 @@ pub struct AdminSources {
     pub certificates: ReadCertificates,
     /// Warnings about certificate files that cannot be used.
     pub certificate_findings: Arc<dyn Fn() -> Vec<Finding> + Send + Sync>,
-    /// The warning about spans that do not reach their collector.
-    pub tracing_finding: Arc<dyn Fn() -> Option<Finding> + Send + Sync>,
+    /// The warnings about spans that do not reach their collector, and about the state file.
+    pub process_findings: Arc<dyn Fn() -> Vec<Finding> + Send + Sync>,
     /// Host names that browsers may use for this listener, besides IP addresses and `localhost`.
     pub hosts: Vec<HostPattern>,
     /// The tokens of operators. `None`: requests need no token.
@@ -120,7 +120,7 @@ impl AdminSources {
             awaits_checks: Arc::new(|| false),
             certificates: Arc::new(Vec::new),
             certificate_findings: Arc::new(Vec::new),
-            tracing_finding: Arc::new(|| None),
+            process_findings: Arc::new(Vec::new),
             hosts: Vec::new(),
             tokens: None,
             has_tls: false,
@@ -137,7 +137,7 @@ impl AdminSources {
             is_compacting: AtomicBool::new(false),
             demo: None,
             pools: None,
-            protocol: Arc::new(HttpPool),
+            protocol: Arc::new(HttpPool { has_failover: true }),
             tables: Arc::new(NoTables),
             has_pools_only: false,
         }

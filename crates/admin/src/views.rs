@@ -298,7 +298,6 @@ fn backends(listed: &Listed, view: &ClusterView) -> BackendsView {
     BackendsView {
         protocol: None,
         notes: Vec::new(),
-        flags: BTreeMap::new(),
         source: listed.source.clone(),
         is_former_list: listed.is_former_list,
         problem: listed.problem.clone(),

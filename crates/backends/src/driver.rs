@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use ringway_control::backends::{
     BackendEvent, BackendPlane, BackendPlaneOptions, CheckOrder, HOLD_REMOVED_DEFAULT, Observation,
+    OwnerChanges, PendingChange,
 };
 use ringway_control::{ClusterView, Readiness};
 use ringway_member::clock::Clock;
@@ -23,6 +24,7 @@ use crate::report;
 use crate::resolve::{ListAdditions, ListFaults};
 use crate::ring_name::RingNamePattern;
 use crate::source::Source;
+use crate::state_file::StateFile;
 
 /// Largest number of queued observations. A source that sends more must wait.
 const OBSERVATIONS_MAX: usize = 4;
@@ -49,6 +51,8 @@ pub struct BackendSettings {
     pub hold_removed: Duration,
     /// The health checks. `None`: all backends count as alive.
     pub health: Option<HealthOptions>,
+    /// When a changed list changes the owners of keys. [`Self::set_failover`] sets it.
+    pub owner_changes: OwnerChanges,
 }
 
 impl BackendSettings {
@@ -56,7 +60,27 @@ impl BackendSettings {
     #[must_use]
     pub fn new(source: Source) -> Self {
         let health = Some(HealthOptions::default());
-        Self { source, ring_name: None, hold_removed: HOLD_REMOVED_DEFAULT, health }
+        let owner_changes = OwnerChanges::AtOnce;
+        Self { source, ring_name: None, hold_removed: HOLD_REMOVED_DEFAULT, health, owner_changes }
+    }
+
+    /// Fits the settings to a pool of HTTP backends. Unless other backends can serve a key, the key stays at its owner: also
+    /// while that owner's pod terminates, or all other announced backends have left.
+    pub fn set_failover(&mut self, has_failover: bool, has_misses: bool) {
+        self.owner_changes = match (has_failover, has_misses) {
+            (true, _) => OwnerChanges::AtOnce,
+            (false, true) if self.source.gossip().is_some() => OwnerChanges::WhileSettingsStay,
+            (false, true) => OwnerChanges::WhileFormerOwnersStay,
+            (false, false) => OwnerChanges::ByCommit,
+        };
+        let keeps_values = !has_failover || has_misses;
+        match &mut self.source {
+            Source::Kubernetes(options) => options.pods.have_data |= keeps_values,
+            Source::Gossip(options) if !keeps_values => {
+                self.source = Source::GossipWithFallback(options.clone())
+            }
+            _ => {}
+        }
     }
 }
 
@@ -90,6 +114,10 @@ pub struct ListContext {
     pub filter: Option<ListFilter>,
     /// The group that [`Source::Gossip`] reads.
     pub group: Option<GroupViews>,
+    /// Keeps the committed list.
+    pub state: StateFile,
+    /// This process has followed the list before, so a list without a known name is no new pool.
+    pub has_run_before: bool,
 }
 
 impl std::fmt::Debug for ListContext {
@@ -129,7 +157,7 @@ impl Backends {
     /// Does the same as [`Self::start_section`], but all lists pass the filter.
     #[must_use]
     pub fn start_filtered(section: String, options: BackendsOptions, filter: Option<ListFilter>) -> Self {
-        Self::start_with(section, options, ListContext { filter, group: None })
+        Self::start_with(section, options, ListContext { filter, ..ListContext::default() })
     }
 
     /// Does the same as [`Self::start_section`], with a filter and a group.
@@ -146,11 +174,10 @@ impl Backends {
         context: ListContext,
         own_zone: Option<ZoneName>,
     ) -> Self {
-        let ListContext { filter, group } = context;
+        let ListContext { filter, group, state, has_run_before } = context;
         let BackendsOptions { settings, id, admin, version, backends, connector, seed } = options;
-        let BackendSettings { source, ring_name, hold_removed, health } = backends.clone();
+        let BackendSettings { source, ring_name, hold_removed, health, owner_changes } = backends.clone();
         let ring = settings.algorithm.ring();
-        let snapshot = SnapshotCell::new(Map::empty(Arc::new(settings.clone())));
         let plane = BackendPlaneOptions {
             settings,
             id,
@@ -167,6 +194,12 @@ impl Backends {
         if let Some(zone) = own_zone {
             plane.keep_only_zone(zone);
         }
+        plane.set_owner_changes(owner_changes);
+        let has_commits = owner_changes != OwnerChanges::AtOnce;
+        if has_commits && let Some(list) = state.list(&section) {
+            plane.restore(list, !has_run_before);
+        }
+        let snapshot = SnapshotCell::new(Map::empty(Arc::clone(plane.settings())));
         let (views_sender, views) = watch::channel(Arc::new(plane.view(now)));
         let (readiness_sender, readiness) = watch::channel(plane.readiness());
         let (maps_sender, maps) = watch::channel(0);
@@ -174,8 +207,10 @@ impl Backends {
         let first_events = Mutex::new(Some(first_events));
         let (failure_sender, failure) = watch::channel(None);
         let (changes_sender, changes) = mpsc::channel(1);
+        let (commits_sender, commits) = mpsc::channel(1);
         let (settings_sender, settings) = watch::channel(backends);
-        let additions = ListAdditions { ring_name, ring, group, ..ListAdditions::default() };
+        let additions =
+            ListAdditions { ring_name, ring, group, reports_absent: has_commits, ..ListAdditions::default() };
         let driver = Driver {
             plane,
             section,
@@ -188,6 +223,8 @@ impl Backends {
             settings: settings_sender,
             additions,
             changes,
+            commits,
+            state,
             replies: Vec::new(),
             snapshot: snapshot.clone(),
             views: views_sender,
@@ -201,7 +238,12 @@ impl Backends {
         let driver = tokio::spawn(driver.run().in_current_span());
         let abort_handle = driver.abort_handle();
         tokio::spawn(supervise(driver, failure_sender));
-        let reloader = BackendsReloader { changes: changes_sender, settings };
+        let reloader = BackendsReloader {
+            changes: changes_sender,
+            commits: commits_sender,
+            settings,
+            views: views.clone(),
+        };
         Self { snapshot, views, readiness, maps, events, first_events, failure, reloader, abort_handle }
     }
 
@@ -269,17 +311,26 @@ impl Drop for Backends {
     }
 }
 
-/// Changes the settings of running [`Backends`]. Clones change the same backends.
+/// Changes the settings of running [`Backends`], and commits their lists. Clones change the same backends.
 #[derive(Debug, Clone)]
 pub struct BackendsReloader {
     changes: mpsc::Sender<SettingsChange>,
+    commits: mpsc::Sender<CommitOrder>,
     settings: watch::Receiver<BackendSettings>,
+    views: watch::Receiver<Arc<ClusterView>>,
 }
 
 /// New settings, and the channel for the reply. The reply says whether the new list can be used.
 #[derive(Debug)]
 struct SettingsChange {
     settings: BackendSettings,
+    reply: oneshot::Sender<Result<(), String>>,
+}
+
+/// The digest of a layout, and the channel for the reply.
+#[derive(Debug)]
+struct CommitOrder {
+    digest: String,
     reply: oneshot::Sender<Result<(), String>>,
 }
 
@@ -294,7 +345,6 @@ impl BackendsReloader {
     /// read again later.
     pub async fn reload(&self, settings: BackendSettings) -> Result<(), String> {
         let (reply, reply_receiver) = oneshot::channel();
-        let task_ended = || "the task that follows the backends has ended".to_owned();
         self.changes.send(SettingsChange { settings, reply }).await.map_err(|_| task_ended())?;
         match timeout(FIRST_LIST_TIMEOUT, reply_receiver).await {
             Ok(reply) => reply.unwrap_or_else(|_| Err(task_ended())),
@@ -302,11 +352,41 @@ impl BackendsReloader {
         }
     }
 
+    /// The change that waits for a commit.
+    #[must_use]
+    pub fn pending_change(&self) -> Option<PendingChange> {
+        self.views.borrow().backends.as_ref()?.pending.clone()
+    }
+
+    /// When a changed list changes the owners of keys.
+    #[must_use]
+    pub fn owner_changes(&self) -> OwnerChanges {
+        self.settings.borrow().owner_changes
+    }
+
+    /// Gives the keys to the owners that the [`PendingChange`] with this digest names. Returns when that
+    /// map is published. A repeat succeeds.
+    ///
+    /// # Errors
+    /// Why nothing has changed.
+    pub async fn commit(&self, digest: &str) -> Result<(), String> {
+        let (reply, reply_receiver) = oneshot::channel();
+        self.commits
+            .send(CommitOrder { digest: digest.to_owned(), reply })
+            .await
+            .map_err(|_| task_ended())?;
+        reply_receiver.await.map_err(|_| task_ended())?
+    }
+
     /// The settings in use.
     #[must_use]
     pub fn settings(&self) -> BackendSettings {
         self.settings.borrow().clone()
     }
+}
+
+fn task_ended() -> String {
+    "the task that follows the backends has ended".to_owned()
 }
 
 /// Starts to read a source. Reading ends when the receiver is dropped.
@@ -349,6 +429,8 @@ struct Driver {
     /// What the task that reads the source shares with this one.
     additions: ListAdditions,
     changes: mpsc::Receiver<SettingsChange>,
+    commits: mpsc::Receiver<CommitOrder>,
+    state: StateFile,
     /// The channels for replies to reloads that wait for the first list.
     replies: Vec<oneshot::Sender<Result<(), String>>>,
     snapshot: SnapshotCell,
@@ -378,10 +460,16 @@ impl Driver {
                     source_ended = observation.is_none();
                     let source_failure = || Observation::Failed("the task that reads it has ended".to_owned());
                     self.plane.handle_observation(Clock::now(), observation.unwrap_or_else(source_failure));
+                    self.save_committed().await;
                     self.is_view_stale = true;
                 }
                 Some(change) = self.changes.recv() => {
                     source_ended &= !self.change(Clock::now(), change);
+                    self.save_committed().await;
+                }
+                Some(CommitOrder { digest, reply }) = self.commits.recv() => {
+                    // Sending fails if the operator's command has ended.
+                    let _ = reply.send(self.commit(&digest).await);
                 }
                 Some(first) = self.checks.join_next() => {
                     // Results that have arrived together cost one map.
@@ -404,8 +492,9 @@ impl Driver {
     /// whether reading the source has started again.
     fn change(&mut self, now: Duration, change: SettingsChange) -> bool {
         let SettingsChange { settings, reply } = change;
-        let BackendSettings { source, ring_name, hold_removed, health } = settings.clone();
+        let BackendSettings { source, ring_name, hold_removed, health, owner_changes } = settings.clone();
         let previous = self.settings.send_replace(settings);
+        self.plane.set_owner_changes(owner_changes);
         self.plane.set_hold_removed(hold_removed);
         if health != previous.health {
             self.checks = JoinSet::new();
@@ -413,17 +502,54 @@ impl Driver {
             self.plane.set_checks(now, health.as_ref().map(|health| health.rules));
             self.health = Arc::new(health.unwrap_or_default());
         }
-        let has_other_source = source != previous.source || ring_name != previous.ring_name;
+        let has_other_source = source != previous.source
+            || ring_name != previous.ring_name
+            || owner_changes != previous.owner_changes;
         if has_other_source {
             self.plane.set_source(now, source.setting_in(&self.section), source.is_fixed());
             // The task of the previous source may still write its own.
             self.additions.faults = ListFaults::default();
             self.additions.ring_name = ring_name;
+            self.additions.reports_absent = owner_changes != OwnerChanges::AtOnce;
             self.observations = follow(source, &self.additions, self.filter.as_ref());
         }
         self.replies.push(reply);
         self.is_view_stale = true;
         has_other_source
+    }
+
+    /// Writes a changed committed list. The proxy also serves if that fails, as on a read-only machine.
+    async fn save_committed(&mut self) {
+        if self.state.set_list(&self.section, self.plane.committed()) {
+            self.state.save().await;
+        }
+    }
+
+    /// Writes the list of a commit, and then publishes its map.
+    async fn commit(&mut self, digest: &str) -> Result<(), String> {
+        if self.state.is_suspended() {
+            return Err(
+                "a hot restart is under way, and its new process would not know the commit".to_owned()
+            );
+        }
+        let list =
+            self.plane.preview_commit(digest).ok_or("no change with this digest waits for a commit")?;
+        let is_new = self.state.set_list(&self.section, Some(&list));
+        self.state.save().await;
+        // Without a file, the next start takes the source's list. An outdated file would take the commit back.
+        let has_file = self.state.path().is_some_and(std::path::Path::exists);
+        if is_new
+            && has_file
+            && let Some(problem) = self.state.problem()
+        {
+            self.state.set_list(&self.section, self.plane.committed());
+            return Err(format!("a restart would take the commit back, because {problem}"));
+        }
+        let now = Clock::now();
+        self.plane.commit(now, digest);
+        self.publish_changes(now);
+        self.publish_view(now);
+        Ok(())
     }
 
     /// Replies to waiting reloads as soon as it is known whether the list can be used. The map must already be

@@ -15,7 +15,7 @@
 //!   list cannot be read, as an [`Observation`].
 //! - Sources and health checks decide nothing. The pure code in [`ringway_control::backends`] decides what an empty
 //!   list, an unusable entry, a missing backend or a failed check means.
-//! - Only the driver publishes maps.
+//! - Only the driver publishes maps. Without failover, it first writes the committed list to the [`StateFile`].
 //!
 //! | source | reads |
 //! |---|---|
@@ -74,6 +74,7 @@ mod resolver;
 mod retry;
 mod ring_name;
 mod source;
+mod state_file;
 pub mod zookeeper;
 
 pub use check::{CheckConnector, CheckStream, ConnectFuture, HealthOptions, HttpProbe, Probe, ReuseTerms};
@@ -91,7 +92,9 @@ pub use resolver::ResolverOptions;
 pub use ring_name::{RingNamePattern, check_ring, placed_by_lookup};
 pub use ringway_control::backends::{
     Backend, BackendEvent, BackendLoad, BackendStatus, BackendsView, CheckOrder, CheckRules,
-    HOLD_REMOVED_DEFAULT, Observation, PodRules, RING_NAME_LABEL, RenamedBackend, UnusableEntry,
+    HOLD_REMOVED_DEFAULT, Observation, OwnerChanges, PendingChange, PodRules, RING_NAME_LABEL,
+    RenamedBackend, UnusableEntry,
 };
 pub use source::Source;
+pub use state_file::{DamagedStateFile, StateFile};
 pub use zookeeper::{Ensemble, ZooKeeperOptions};

@@ -35,6 +35,7 @@ pub(crate) fn log(event: &BackendEvent) {
         BackendEvent::SourceReplaced { source } => {
             tracing::info!(source, "the list of another source is in use");
         }
+        BackendEvent::ChangePending(change) => tracing::warn!(digest = change.digest, "{change}"),
         BackendEvent::Stopped { id, reason } => {
             tracing::info!(backend = %id, reason, "backend stopped; it keeps its keys")
         }

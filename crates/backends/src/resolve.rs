@@ -6,7 +6,7 @@
 //! |---|---|
 //! | has several addresses | one that accepts connections is used: the present one, or else the lowest of the preferred family |
 //! | stops resolving | its last address stays in use, and the log says so |
-//! | never had an address | the list waits up to [`FIRST_ADDRESS_TIMEOUT`], and is then used without that backend |
+//! | never had an address | the list waits up to [`FIRST_ADDRESS_TIMEOUT`], and is then used without that backend; without failover, that backend is down |
 //! | gets a new address | the backend keeps its keys, which depend on its id and not on its address |
 //! | was in the list of the previous source | its old address stays in use until the first lookup |
 //!
@@ -100,6 +100,8 @@ pub(crate) struct ListAdditions {
     pub(crate) ring_name: Option<RingNamePattern>,
     /// The ring of another proxy by which backends are placed, if one is configured.
     pub(crate) ring: Option<ProxyRing>,
+    /// The lists also have the backends without an address or a usable entry, as [absent](Backend::absent) ones.
+    pub(crate) reports_absent: bool,
     /// The last usable list. It outlasts a reload, so that an unusable entry moves no keys then either.
     pub(crate) last_backends: SharedValue<Vec<Backend>>,
     /// The pods that may return to that list, with their ports.
@@ -344,7 +346,7 @@ impl Hosts {
                         }
                         None => tracing::warn!(
                             problem,
-                            "a host does not resolve; its backend is left out until it does"
+                            "a host does not resolve; its backend gets no requests until it does"
                         ),
                     }
                 }
@@ -374,7 +376,8 @@ impl Hosts {
             self.is_changed = false;
             let address = |(name, host): (&String, &Host)| Some((name.clone(), host.address?));
             self.additions.last_addresses.replace(self.hosts.iter().filter_map(address).collect());
-            let list = Some(self.usable_list().map(|usable| self.accept(usable)));
+            let list =
+                Some(self.usable_list().map(|usable| self.accept(usable)).map(|list| self.with_absent(list)));
             is_new = list != self.list;
             self.list = list;
         }
@@ -441,6 +444,25 @@ impl Hosts {
                 Some(backend.backend_at(SocketAddr::from((address, *port))))
             }
         }
+    }
+
+    /// Adds the backends that a usable list leaves out, if they keep their keys.
+    fn with_absent(&self, mut list: Vec<Backend>) -> Vec<Backend> {
+        if !self.additions.reports_absent {
+            return list;
+        }
+        let unresolved = self.listing.backends.iter().filter(|backend| self.resolved(backend).is_none());
+        let unresolved =
+            unresolved.map(|it| it.backend_at(Backend::NO_ADDRESS).absent("its host name does not resolve"));
+        let unusable = self.additions.faults.unusable.get();
+        let unusable = unusable.into_iter().filter_map(|it| Some(Backend::unusable(it.id?, &it.problem)));
+        let mut names: BTreeSet<NodeId> = list.iter().map(|backend| backend.id.clone()).collect();
+        for absent in unresolved.chain(unusable) {
+            if names.insert(absent.id.clone()) {
+                list.push(absent);
+            }
+        }
+        list
     }
 
     /// Remembers a list, logs its new unusable entries, and returns its backends.

@@ -75,6 +75,13 @@ impl Source {
         }
     }
 
+    /// Whether the source is service discovery, whose list changes without an operator. Announced backends keep their names,
+    /// so they do not count.
+    #[must_use]
+    pub fn is_discovery(&self) -> bool {
+        !matches!(self, Self::List(_) | Self::Gossip(_) | Self::GossipWithFallback(_))
+    }
+
     /// Whether the list never changes: it is in the configuration, and has only IP addresses.
     #[must_use]
     pub fn is_fixed(&self) -> bool {

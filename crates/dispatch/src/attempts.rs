@@ -10,6 +10,7 @@ use ringway_route::{AttemptOutcome, PoolChange, Reason, RetryFacts, Step, Verdic
 use tokio::time::{Instant, sleep};
 
 use crate::hold::hold_request;
+use crate::owner_wait::await_owner;
 use crate::queue::{Arrival, Turn, Waiter};
 use crate::{AttemptTarget, Dispatcher, Node, RoutedRequest, choose, debug_log, queue, record, release};
 
@@ -329,6 +330,15 @@ async fn prepare<'r>(
             }
         }
         Step::AwaitRedial(_) => request.awaits_redial.set(true),
+        Step::AwaitOwner(cause) => {
+            exchange.begin_wait(Wait::Hold(cause));
+            let bytes = exchange.upload().held_bytes();
+            if let Err(reason) = await_owner(dispatcher, exchange.request(), bytes).await {
+                facts.verdict = Some(Verdict::Fail(reason));
+                facts.may_await_owner = false;
+                return Ok(Preparation::Refused);
+            }
+        }
         Step::ChangePool(change, cause) => {
             let has_new_pool = exchange.change_pool(change, cause).await?;
             if !has_new_pool {

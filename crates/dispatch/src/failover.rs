@@ -29,8 +29,11 @@ impl RoutedRequest<'_> {
         let has_second =
             || self.with_chooser(dispatcher, |chooser, _| chooser.order().servers().nth(1).is_some());
         let has_other_way = has_directory
-            || self.other_pool == Some(PoolHealth::Up)
+            || self.allowed_other_pool(dispatcher) == Some(PoolHealth::Up)
             || (self.pool.retries_max > 0 && has_second());
+        if self.needs_primary() && !has_other_way {
+            return Fallback::OwnRule;
+        }
         self.awaits_redial.update(|awaits| awaits || !has_other_way);
         let time_left = self.time_left().min(self.pool.limits.total);
         match self.awaits_redial.get() {
@@ -81,11 +84,19 @@ impl RoutedRequest<'_> {
             reach: self.reach_in(pool),
             is_at_session: self.is_at_session,
             has_reached_backend: failed.iter().any(|it| it.is_reached) && has_candidate(LastAttempt::Reached),
-            may_await_redial: !self.awaits_redial.get() && failed.iter().any(FailedServer::may_return),
-            other_pool: self.other_pool,
+            may_await_redial: !self.needs_primary()
+                && !self.awaits_redial.get()
+                && failed.iter().any(FailedServer::may_return),
+            may_await_owner: self.needs_primary(),
+            other_pool: self.allowed_other_pool(dispatcher),
             has_directory: false,
             has_writer_closed: false,
         }
+    }
+
+    /// [`Self::other_pool`], if the request may go there.
+    fn allowed_other_pool(&self, dispatcher: &Dispatcher) -> Option<PoolHealth> {
+        self.other_pool.filter(|_| self.with_chooser(dispatcher, |chooser, _| chooser.may_leave_pool()))
     }
 
     /// Counts a resend. An ordinary backend gets no more copies of a write than `upstream.retries` says. A read keeps
@@ -163,6 +174,7 @@ impl RoutedRequest<'_> {
             }
             // In another pool, the request begins anew.
             Step::ChangePool(..) => {}
+            Step::AwaitOwner(_) => self.failed_servers.retain(|failed| failed.is_reached),
             Step::Retry(_) | Step::NextOwner(_) | Step::Respond | Step::Fail(_) => {}
         }
     }

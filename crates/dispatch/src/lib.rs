@@ -56,6 +56,7 @@ pub mod metrics;
 pub mod nodes;
 mod own_address;
 pub mod owner_history;
+mod owner_wait;
 pub mod pool;
 pub mod protocol;
 mod queue;

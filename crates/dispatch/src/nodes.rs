@@ -215,7 +215,7 @@ impl Nodes {
         self.metrics.ejection(EJECTED_FAILING);
         node.metrics.ejection();
         if self.are_plain {
-            tracing::warn!(node = %node.pool.name(), "backend keeps failing: its keys' next owners get its requests meanwhile");
+            tracing::warn!(node = %node.pool.name(), "backend keeps failing: requests avoid it if another backend can serve them");
         } else {
             tracing::warn!(node = %node.id, "node left out of `any` reads: it keeps failing");
         }

@@ -55,6 +55,8 @@ pub struct PoolOptions {
     pub budget: BudgetOptions,
     /// When a failing server is avoided.
     pub outlier: OutlierOptions,
+    /// Whether other backends may serve a key while its owner fails. `None`: only if another setting needs that.
+    pub failover: Option<bool>,
     /// For how long requests may also go to servers that owned the key before, if the servers keep values. The time begins
     /// with the start, with each change of the list of servers, and when a server was down. `None`: never.
     pub ask_former_owner: Option<Duration>,
@@ -410,6 +412,8 @@ pub struct Pool {
     pub retries_max: u32,
     /// [`OutlierOptions::dead_percent_max`].
     pub dead_percent_max: u32,
+    /// Whether a key may go to another node than its first owner. Storage nodes have their own rules for that.
+    pub has_failover: bool,
     /// [`PoolOptions::ask_former_owner`].
     pub ask_former_owner: Option<Duration>,
     checks_responses: bool,
@@ -472,6 +476,7 @@ impl Pool {
             limits: RequestLimits { total: options.total_timeout, attempt: options.head_timeout },
             retries_max: options.retries,
             dead_percent_max: options.outlier.dead_percent_max,
+            has_failover: !is_plain || options.failover == Some(true),
             ask_former_owner: options.ask_former_owner,
             checks_responses: options.checks_responses,
             source: options.source.clone(),
@@ -499,7 +504,7 @@ impl Pool {
     #[inline]
     #[must_use]
     pub fn kind(&self, map: &Map) -> PoolKind {
-        PoolKind::of(map, self.is_plain, self.ask_former_owner.is_some())
+        PoolKind::of(map, self.is_plain, self.has_failover, self.ask_former_owner.is_some())
     }
 
     /// Whether a server has stopped responding to the requests for this [page](crate::RoutedRequest::page) only, or with

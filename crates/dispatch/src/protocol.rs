@@ -102,10 +102,19 @@ pub struct PoolTraits {
     /// What clients send, in the plural: `requests` or `commands`.
     pub unit: &'static str,
     /// Whether other backends get the keys of a backend that is down. If not, a backend has the only copy of its keys:
-    /// it must not be restarted or removed without thought, and [`PoolProtocol::findings`] says why it is down.
+    /// it must not be restarted or removed without thought.
     pub fails_over: bool,
     /// Whether routes lead to the pool. If not, it has a listener of its own.
     pub has_routes: bool,
+}
+
+impl PoolTraits {
+    /// Whether the protocol examines its backends before it uses them, and keeps their layout itself. Then
+    /// [`PoolProtocol::findings`] says why a backend is down, and the pool has no plans.
+    #[must_use]
+    pub fn supervises_backends(self) -> bool {
+        !self.has_routes
+    }
 }
 
 /// The memory of a backend.

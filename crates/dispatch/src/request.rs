@@ -345,6 +345,11 @@ impl<'r> RoutedRequest<'r> {
         self.traits().reach(pool.ask_former_owner.is_some())
     }
 
+    /// Whether only the key's first owner can serve the request in its pool.
+    pub(crate) fn needs_primary(&self) -> bool {
+        !self.pool.has_failover && !self.progress.is_keyless
+    }
+
     /// Whether a backend has the client's session or room.
     pub(crate) fn has_session(&self) -> bool {
         self.affinity.is_some_and(|affinity| affinity.cause.has_state())

@@ -31,7 +31,7 @@ pub use http;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full};
 pub use ringway_backends as discovery;
-pub use ringway_backends::{BackendSettings, ListedBackend, Source};
+pub use ringway_backends::{BackendSettings, ListedBackend, PendingChange, Source};
 use ringway_member::clock::{Clock, wall_generation};
 use ringway_member::lookup::lookup;
 use ringway_member::{ClaimHint, Goodbye, MemberOptions, StartError, advertise_ip};

@@ -1,14 +1,15 @@
 //! Routing to a list of ordinary HTTP backends.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, Response};
 use ringway_backends::{
-    BackendSettings, Backends, BackendsOptions, CheckConnector, CheckStream, ListedBackend, Probe, Source,
-    check_ring,
+    BackendSettings, Backends, BackendsOptions, CheckConnector, CheckStream, DamagedStateFile, ListContext,
+    ListedBackend, PendingChange, Probe, Source, StateFile, check_ring,
 };
 use ringway_proxy::metrics::Metrics;
 use ringway_proxy::tls::HTTP1;
@@ -32,8 +33,11 @@ pub struct BackendPoolOptions {
     pub backends: BackendSettings,
     /// Which backend owns a key: the section `cluster:` of a proxy's file.
     pub placement: PlacementOptions,
-    /// Routes, timeouts, retries and TLS. [`BackendPool::start`] sets `headers.plain_backends` and `checks_responses`.
+    /// Routes, timeouts, retries, TLS and [`failover`](RoutingOptions::failover). [`BackendPool::start`] sets `headers.plain_backends` and `checks_responses`.
     pub routing: RoutingOptions,
+    /// Without failover: the file that keeps the committed list for the next start. *Default*: none, so each start takes its
+    /// first list.
+    pub state_file: Option<PathBuf>,
     /// The longest time that [`BackendPool::start`] waits for the first list. *Default*: 10 s.
     pub timeout: Duration,
 }
@@ -51,6 +55,18 @@ pub enum PoolError {
     /// The list is invalid, or its source has not responded in time. The text says which.
     #[error("{0}")]
     List(String),
+    /// The list comes from service discovery, and the routing options do not say whether the pool has failover.
+    #[error(
+        "`routing.failover` is not set, and the backends come from service discovery; set `Some(true)` if they are caches \
+         or keep nothing that must last, and `Some(false)` if they store data"
+    )]
+    FailoverUnset,
+    /// The state file is damaged.
+    #[error(transparent)]
+    State(#[from] DamagedStateFile),
+    /// A commit has changed nothing. The text says why.
+    #[error("{0}")]
+    NotCommitted(String),
     /// The operating system gave no random bytes.
     #[error("the operating system gave no random bytes: {0}")]
     Random(String),
@@ -85,6 +101,31 @@ pub struct BackendPool {
     backends: Backends,
     router: EmbeddedRouter,
     metrics: Metrics,
+    algorithm: Algorithm,
+    failover: Failover,
+}
+
+/// What the routing options of the start say about failover.
+#[derive(Debug, Clone, Copy)]
+struct Failover {
+    is_written: bool,
+    is_on: bool,
+    has_misses: bool,
+}
+
+impl Failover {
+    fn of(routing: &RoutingOptions) -> Self {
+        let has_misses = routing.ask_former_owner.is_some();
+        Self { is_written: routing.failover.is_some(), is_on: routing.has_failover(), has_misses }
+    }
+
+    fn apply_to(self, settings: &mut BackendSettings) -> Result<(), PoolError> {
+        if settings.source.is_discovery() && !self.is_written && !self.is_on && !self.has_misses {
+            return Err(PoolError::FailoverUnset);
+        }
+        settings.set_failover(self.is_on, self.has_misses);
+        Ok(())
+    }
 }
 
 impl BackendPoolOptions {
@@ -99,6 +140,7 @@ impl BackendPoolOptions {
             backends: BackendSettings::new(source),
             placement: PlacementOptions::default(),
             routing,
+            state_file: None,
             timeout: Duration::from_secs(10),
         }
     }
@@ -110,7 +152,8 @@ impl BackendPool {
     /// # Errors
     /// [`PoolError`], at the latest after [`BackendPoolOptions::timeout`]. Nothing is left running.
     pub async fn start(options: BackendPoolOptions) -> Result<Self, PoolError> {
-        let BackendPoolOptions { backends: settings, placement, mut routing, timeout } = options;
+        let BackendPoolOptions { backends: mut settings, placement, mut routing, state_file, timeout } =
+            options;
         if routing.routes.is_empty() {
             return Err(PoolError::NoRoutes);
         }
@@ -118,7 +161,11 @@ impl BackendPool {
         routing.checks_responses = settings.health.as_ref().is_some_and(|it| it.probe != Probe::Connect);
         let placement = placement.settings()?;
         check_list(&settings, placement.algorithm).map_err(PoolError::List)?;
-        let backends = Backends::start(BackendsOptions {
+        let failover = Failover::of(&routing);
+        failover.apply_to(&mut settings)?;
+        let state = state_file.map(StateFile::open).transpose()?.unwrap_or_default();
+        let algorithm = placement.algorithm;
+        let options = BackendsOptions {
             settings: placement,
             id: router_id(),
             admin: None,
@@ -126,7 +173,12 @@ impl BackendPool {
             backends: settings,
             connector: check_connector(&routing.upstream),
             seed: getrandom::u64().map_err(|error| PoolError::Random(error.to_string()))?,
-        });
+        };
+        let backends = Backends::start_with(
+            "backends".to_owned(),
+            options,
+            ListContext { state, ..ListContext::default() },
+        );
         first_list(&backends, timeout).await?;
         let feed = ClusterFeed {
             snapshot: backends.snapshot(),
@@ -136,7 +188,7 @@ impl BackendPool {
         };
         let metrics = crate::metrics_for(&routing);
         let router = EmbeddedRouter::start(routing, feed, &metrics)?;
-        Ok(Self { backends, router, metrics })
+        Ok(Self { backends, router, metrics, algorithm, failover })
     }
 
     /// Sends a request to the owner of its key, and reads the whole response. An error of the router is a response, as
@@ -153,7 +205,7 @@ impl BackendPool {
     /// The router as a tower service. It routes correctly only while this value exists.
     ///
     /// For [`EmbeddedRouter::reload`], change a copy of [`BackendPoolOptions::routing`]. Health checks keep the TLS
-    /// settings of the start.
+    /// settings of the start, and the list keeps its `failover`.
     #[must_use]
     pub fn router(&self) -> EmbeddedRouter {
         self.router.clone()
@@ -165,16 +217,30 @@ impl BackendPool {
         crate::primary_of(&self.backends.snapshot().load(), key)
     }
 
-    /// Changes the list, its source or the health checks. A backend that has left the list keeps its keys for
-    /// [`BackendSettings::hold_removed`].
+    /// Changes the list, its source or the health checks. Without failover, a change that would move keys waits for
+    /// [`Self::commit`]. With failover, a backend that has left the list keeps its keys for [`BackendSettings::hold_removed`].
     ///
     /// # Errors
     /// An invalid [`Source::List`] changes nothing. Another source that gives no list within a few seconds is in force
     /// nevertheless, and the last list stays in use until that source gives one.
-    pub async fn reload(&self, settings: BackendSettings) -> Result<(), PoolError> {
-        let algorithm = self.backends.snapshot().load().settings().algorithm;
-        check_list(&settings, algorithm).map_err(PoolError::List)?;
+    pub async fn reload(&self, mut settings: BackendSettings) -> Result<(), PoolError> {
+        check_list(&settings, self.algorithm).map_err(PoolError::List)?;
+        self.failover.apply_to(&mut settings)?;
         self.backends.reloader().reload(settings).await.map_err(PoolError::List)
+    }
+
+    /// The change of the list that waits for [`Self::commit`]. Only a pool without failover has one.
+    #[must_use]
+    pub fn pending_change(&self) -> Option<PendingChange> {
+        self.backends.reloader().pending_change()
+    }
+
+    /// Gives the keys to the owners that the pending change with this digest names. Their data does not move.
+    ///
+    /// # Errors
+    /// No such change waits, or the state file cannot be replaced.
+    pub async fn commit(&self, digest: &str) -> Result<(), PoolError> {
+        self.backends.reloader().commit(digest).await.map_err(PoolError::NotCommitted)
     }
 
     /// The backends: their map, their health, and events.

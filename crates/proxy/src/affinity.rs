@@ -10,7 +10,8 @@
 //! | a sticky cookie | the cookie names a backend |
 //! | `spread` | the request reads a hot key whose backend has more than its share, and is not at the backup |
 //!
-//! The setting `misses` is `Pool::ask_former_owner` in the code. It turns `spread` off.
+//! The setting `misses` is `Pool::ask_former_owner` in the code. It turns `spread` off. In a pool without failover, the chooser
+//! ignores every affinity.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -189,7 +190,8 @@ fn of_spread(core: &RouterCore, exchange: &Exchange<'_>, rules: &OtherServerRule
     let options = rules.spread?;
     let Exchange { routed, facts, limits, .. } = exchange;
     let has_owner = !routed.traits().has_random_choice() && facts.sticky_session.is_none();
-    let has_caches = routed.pool.is_plain && routed.pool.ask_former_owner.is_none();
+    let has_caches =
+        routed.pool.is_plain && routed.pool.has_failover && routed.pool.ask_former_owner.is_none();
     if !has_owner || !has_caches || other_server::side(exchange) == Side::Backup {
         return None;
     }

@@ -23,7 +23,9 @@ use crate::key::{self, KeySearch, RoutingHead, RoutingKey, Sender};
 use crate::key_body::KeyBody;
 use crate::layer::LayerCall;
 use crate::limits::{RouteLimits, UNLIMITED};
+use crate::metrics::MethodClass;
 use crate::options::RouteOptions;
+use crate::other_keys::{self, KeyedRequest};
 use crate::other_server::OtherServerState;
 use crate::reads::ReadConsistency;
 use crate::router_core::RouterCore;
@@ -239,17 +241,24 @@ impl<'r> Arrival<'r> {
         };
         facts.set_route(Some(routing_key.route), core);
         let limits = &core.limits[routing_key.route];
-        let may_leave_route = |path| front_door::is_ambiguous(path) && front_door::has_parent_segment(path);
-        if core.has_front_doors() || (limits.has_plain_servers && may_leave_route(head.uri.path())) {
+        let is_ambiguous = limits.has_plain_servers && front_door::is_ambiguous(head.uri.path());
+        if core.has_front_doors() || (is_ambiguous && front_door::has_parent_segment(head.uri.path())) {
             let passage = front_door::admit(core, head, Some(routing_key.hashed()), peer, sender, facts)?;
             if let Some(routing) = Routing::unless_open(passage) {
                 return Ok(routing);
             }
         }
+        if routing_key.key.is_empty() && limits.writes_need_key && !head.method.is_safe() {
+            return Err(Reason::KeyMissing);
+        }
+        let mut location = find_pool(core, &routing_key, facts)?;
+        if is_ambiguous || facts.method == MethodClass::Other {
+            let request = KeyedRequest { head, lines: self.lines.as_ref(), sender, key: &routing_key };
+            other_keys::note(core, &request, facts)?;
+        }
         if let Some(rewrite) = &limits.rewrite {
             rewrite.apply(&parts.uri, &mut parts.extensions)?;
         }
-        let mut location = find_pool(core, &routing_key, facts)?;
         if facts.pool.is_some() {
             self.read_cookies(&mut location);
         }

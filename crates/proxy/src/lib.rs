@@ -92,6 +92,7 @@ pub mod claim;
 pub mod embed;
 pub mod error;
 mod exchange;
+mod failover;
 mod follow_body;
 mod former_owner;
 mod forward;
@@ -112,6 +113,7 @@ mod match_index;
 mod matching;
 pub mod metrics;
 pub mod options;
+mod other_keys;
 mod other_server;
 mod pattern;
 mod percent;
@@ -139,6 +141,7 @@ pub use access_log::{AccessLog, AccessLogError, AccessLogFormat, AccessLogOption
 pub use claim::Claim;
 pub use embed::{EmbedError, EmbeddedBody, EmbeddedRouter, Stopped};
 pub use error::Problem;
+pub use failover::FailoverNeed;
 pub use front_door::{
     AccessRule, Cors, Exemption, FixedAnswer, FrontDoor, GuardOverlap, HeaderChange, HeaderTemplate,
     HeaderTemplateError, RULES_MAX, RateLimit, RateLimitSubject, RequestMatch, RuleFlaw, is_protected_header,

@@ -33,6 +33,8 @@ pub(crate) struct RouteLimits {
     /// Longest pause of the node inside the response's body. `None`: the listener's limit.
     pub(crate) node_idle: Option<Duration>,
     pub(crate) only_reads: bool,
+    /// [`RoutePolicy::writes_need_key`], unless all requests only read.
+    pub(crate) writes_need_key: bool,
     /// How fresh responses to reads have to be, unless the request says so itself.
     pub(crate) reads: ReadConsistency,
     pub(crate) session_cookie: Option<String>,
@@ -138,6 +140,7 @@ impl RouteLimits {
             client_idle: idle,
             node_idle: idle.or(upstream.body_idle_timeout),
             only_reads: policy.only_reads,
+            writes_need_key: policy.writes_need_key && !policy.only_reads,
             reads,
             session_cookie: policy.session_cookie.clone(),
             sticky_cookie: None,

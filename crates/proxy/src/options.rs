@@ -79,6 +79,10 @@ pub struct RoutingOptions {
     pub trusted: Vec<IpNet>,
     /// The zone in which this router runs. `any` reads prefer owners in the same zone. Default: none.
     pub zone: Option<ZoneName>,
+    /// For ordinary backends: whether other backends serve a key while its owner fails. That suits caches, and backends that
+    /// keep nothing that must last. Otherwise a request waits for its key's owner. Default: `None`, which means `false`
+    /// unless a sticky cookie, `busy`, `spread` or `slow_start` needs other backends.
+    pub failover: Option<bool>,
     /// For ordinary servers that keep values: for how long requests may also go to servers that owned the key before.
     /// The time begins with the start, with each change of the list of nodes, and when a node was down. During that time
     /// the owner may lack the key's value. docs/guide/rebalancing.md has the rules. Default: never.
@@ -107,6 +111,7 @@ impl GeneralOptions for RoutingOptions {
             retries: upstream.retries,
             budget: self.budget,
             outlier: self.outlier,
+            failover: self.failover,
             ask_former_owner: self.ask_former_owner,
             slow_start: self.slow_start,
             queue: self.queue,
@@ -576,6 +581,14 @@ pub enum RouteError {
     /// A route names a pool, and its key decides about the pool, too.
     #[error("route `{0}`: either the route or the key decides about the pool")]
     TwoPools(String),
+    /// A route sends keys to other backends than their owners, and its pool forbids that.
+    #[error("route `{route}`: `{setting}` needs failover, which the route's pool turns off")]
+    NeedsFailover {
+        /// The route.
+        route: String,
+        /// The route's setting.
+        setting: &'static str,
+    },
     /// A delimiter of `part` is empty.
     #[error("route `{0}`: `part` has an empty delimiter")]
     EmptyPart(String),
@@ -707,6 +720,7 @@ impl RoutingOptions {
             return Err(RouteError::TwoPools(route.clone()));
         }
         self.check_tables()?;
+        self.check_failover()?;
         if let Some(protocol) = self.upstream.upgrades.iter().find(|protocol| !may_be_upgrade(protocol)) {
             return Err(RouteError::Upgrade(protocol.clone()));
         }

@@ -42,6 +42,8 @@ pub(crate) struct OtherServerRules {
 pub(crate) struct OtherServerState {
     /// The hashed part of the key, or the key of the sticky cookie. Empty if the request has none or its route no rules.
     pub(crate) key: Box<[u8]>,
+    /// The [further keys](crate::other_keys) that the request names.
+    pub(crate) other_keys: Vec<Box<[u8]>>,
     pub(crate) is_at_backup: bool,
     /// The session stays at its server, although another one may respond.
     pub(crate) keeps_session: bool,

@@ -26,6 +26,9 @@ pub struct RoutePolicy {
     /// Whether all requests only read, whatever their method. Like a `GET` they may then go to any owner that `reads`
     /// allows, and are repeated if a response is lost.
     pub only_reads: bool,
+    /// Whether a write without a key is refused, although [`KeySource::Unkeyed`](crate::KeySource::Unkeyed) lets such reads
+    /// go to any backend.
+    pub writes_need_key: bool,
     /// The cookie that keeps a client's session token. The client then reads its own writes and never an older state
     /// than before, even from replicas. `None`: only clients that send `Ringway-Session` have sessions.
     pub session_cookie: Option<String>,

@@ -12,7 +12,7 @@ use ringway_http::http1::unparsed_head::upstream_values;
 use ringway_http::upstream::{StreamError, TunnelTerms, UploadTerms, UpstreamBody, UpstreamResponseError};
 use ringway_http::{clock, fields};
 use ringway_route::Reason;
-use ringway_route::reason::advice::{REMOVED_ROW, WRONG_PLACE};
+use ringway_route::reason::advice::{FAILOVER_CHOICE, REMOVED_ROW, WRONG_PLACE};
 use ringway_topology::{Ownership, Partition};
 
 use crate::attempt_report::{AttemptReport, BodyWatch};
@@ -34,6 +34,16 @@ pub(crate) const DEAD_NODE_SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// The detail of [`Reason::Misdirected`]. A router cannot tell the two cases apart.
 const NO_PRIMARY: &str = "no node serves the partition: it is moving, or too few of its owners are alive and have disk space for a quorum";
+
+/// The detail of a reason that needs one whatever the request was.
+fn general_detail(reason: Reason) -> Option<&'static str> {
+    match reason {
+        Reason::Misdirected => Some(NO_PRIMARY),
+        Reason::OwnerDown => Some(FAILOVER_CHOICE),
+        Reason::SeveralOwners => Some("its `Destination` or its dot segments name a key of another backend"),
+        _ => None,
+    }
+}
 
 /// Turns an error into the refusal that another router expects from a node. That router holds the request and sends it
 /// again, unless the cause is overload.
@@ -370,7 +380,7 @@ impl RouterCore {
                 .or(key_problem.as_deref())
                 .or(response_fault.as_deref())
                 .or(connect_problem)
-                .or((reason == Reason::Misdirected).then_some(NO_PRIMARY)),
+                .or(general_detail(reason)),
             route: route.map(|route| route.name.as_str()),
             partition: progress.partition,
             node,

@@ -92,7 +92,12 @@ fn published_pools(options: &RoutingOptions, source: &PoolSource) -> Vec<Publish
     let unnamed = PublishedPool::new(None, is_plain, options.pools.is_empty(), general);
     let named = options.pools.iter();
     let named = named.map(|(name, pool)| PublishedPool::new(Some(name.clone()), true, is_only, pool.clone()));
-    std::iter::once(unnamed).chain(named).collect()
+    let mut pools = Vec::from_iter(std::iter::once(unnamed).chain(named));
+    for PublishedPool { name, options: pool, .. } in &mut pools {
+        let need = options.failover_need(name.as_deref());
+        pool.failover = Some(need.decide(pool.failover, !pool.slow_start.is_zero()));
+    }
+    pools
 }
 
 /// One worker's state under one set of options. Its cells need no locks, because all of it stays on one thread. No

@@ -22,7 +22,7 @@ use crate::layer::serve_in_layer;
 use crate::rooms::is_event_stream;
 use crate::router_core::RouterCore;
 use crate::send::{Purpose, send};
-use crate::{former_owner, key_body, large_value, other_server, table, trace};
+use crate::{former_owner, key_body, large_value, other_keys, other_server, table, trace};
 
 /// Longest wait for the end of a body of unknown length, so that the body can be sent with its length. A small body
 /// arrives much sooner. A longer upload is delayed by at most this time.
@@ -146,6 +146,11 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
         async move {
             let Self { core, exchange, response } = self;
             if exchange.routed.resends == 0 {
+                if let Some(state) = &exchange.facts.other_server
+                    && !other_keys::are_owned_by(&state.other_keys, exchange.routed.pool, &target.node)
+                {
+                    return ControlFlow::Break(Err(Reason::SeveralOwners));
+                }
                 if !exchange.routed.is_safe() && former_owner::is_relevant(exchange) {
                     match out_of_line(former_owner::prepare_write(core, exchange, target)).await {
                         Ok(None) => {}

@@ -20,6 +20,10 @@ pub const LAYER_REFUSAL: &str = "layer_refusal";
 /// The label under which a protocol may have advice for slow servers.
 pub const SLOW: &str = "slow";
 
+/// Explains the choice of `failover` wherever a key fails because its owner is down.
+pub const FAILOVER_CHOICE: &str = "no other backend gets its keys unless the pool has `failover: true`, which is right only for \
+                                   caches and for backends that keep nothing that must last";
+
 /// The status codes of gRPC that concern operators, each with the next step. A code is the label of its cause.
 pub const GRPC_CODES: [(&str, &str); 10] = [
     ("CANCELLED", "see the backends' logs, because the clients were still waiting"),
@@ -177,6 +181,14 @@ impl Reason {
             Self::NoLiveOwner => {
                 ("all backends of their keys were down", "start the backends that are still down")
             }
+            Self::OwnerDown => (
+                "the backend that owns their keys was down",
+                "bring that backend back; write `failover: true` only if the backends are caches or keep nothing that must last",
+            ),
+            Self::SeveralOwners => (
+                "their `Destination` or their dot segments name a key of another backend",
+                "let the client read the value and write it to the new path, or choose a `key` that both paths share",
+            ),
             Self::HoldExpired | Self::HoldFull => (
                 "their keys stayed unavailable for longer than requests can wait",
                 "end the hold of the row, or start the backends that are down",

@@ -241,6 +241,8 @@ codes! {
     ReloadRefused: "reload_refused", "The last reload was refused";
     /// The last hot restart has failed.
     RestartFailed: "restart_failed", "The last restart has failed";
+    /// The state file cannot be written, so a start would not know the committed lists and the sizes of tables.
+    StateNotSaved: "state_not_saved", "The state file cannot be written";
     /// The file has changes that need a restart.
     RestartNeeded: "restart_needed", "Changes need a restart";
     /// An earlier route takes requests of a guarded one.

@@ -130,6 +130,10 @@ reasons! {
     /// A layer that a program has added to the proxy has returned an error.
     LayerFailed: 500, "layer_failed", "A layer of the proxy has failed";
     LayerPanicked: 500, "layer_panicked", "A layer of the proxy has panicked";
+    /// The pool has no failover, and the key's owner has not returned in time. The request was not sent.
+    OwnerDown: 503, "owner_down", "The backend that owns the key is down";
+    /// The pool has no failover, and the request would read or write a key at a backend that does not own that key.
+    SeveralOwners: 400, "several_owners", "The request names keys of different backends";
 }
 
 impl Reason {
@@ -164,6 +168,7 @@ impl Reason {
             | Self::KeyTooLong
             | Self::KeyMalformed
             | Self::KeyAmbiguous
+            | Self::SeveralOwners
             | Self::ValueTooLong
             | Self::RewriteRefused
             | Self::MalformedRequest
@@ -187,6 +192,7 @@ impl Reason {
             | Self::PoolMissing
             | Self::DirectoryFailed
             | Self::NoLiveOwner
+            | Self::OwnerDown
             | Self::HoldExpired
             | Self::Misdirected
             | Self::Behind

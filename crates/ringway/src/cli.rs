@@ -352,6 +352,10 @@ pub(crate) struct ProxyArgs {
         requires = "to"
     )]
     pub key: KeyPlace,
+    /// With --to: let other backends serve a key while its owner fails. Use it for caches, and for backends that keep
+    /// nothing that must last. Without it, a request waits for the owner of its key, and a write needs its key.
+    #[arg(long, requires = "to")]
+    pub failover: bool,
     /// With --to: the address for clients. Default: 127.0.0.1:8080, or 127.0.0.1:6379 for Redis.
     #[arg(long, value_name = "ADDR", requires = "to", value_parser = addresses::listen)]
     pub listen: Option<SocketAddr>,

@@ -6,6 +6,8 @@
 //! 4. the pool's other servers,
 //! 5. the same in the backup pool.
 //!
+//! Without failover, the key's first owner is the only candidate of its pool.
+//!
 //! A server that keeps failing is *spared*: it moves to the end of items 1 to 3, or of item 4.
 //!
 //! Each attempt takes the first candidate that has not had the request. [`repeat`] says whether the request goes on.
@@ -54,6 +56,8 @@ pub struct PoolOrder<'a, L> {
     pub stand_in: Option<NodeIndex>,
     /// The servers that the request may get.
     pub reach: Reach,
+    /// The request has a key, and the pool has no failover. This overrules all fields that name other servers.
+    pub is_primary_only: bool,
     /// Which servers keep failing.
     pub loads: &'a L,
     /// Monotonic time.
@@ -188,6 +192,7 @@ impl<'a> PoolOrder<'a, WithoutLoads> {
             interim: None,
             stand_in,
             reach,
+            is_primary_only: false,
             loads: &WithoutLoads,
             now,
         }
@@ -236,12 +241,15 @@ impl<L: NodeLoads> PoolOrder<'_, L> {
                 _ if self.interim == Some(node) => (0, PickReason::Interim),
                 position => (position.unwrap_or(REPLICAS_MAX) as u8, PickReason::NextOwner),
             };
-            (!is_repeated && self.health.admits(self.map, node)).then_some(Candidate { node, position, why })
+            let is_allowed = !self.is_primary_only || owners.primary() == Some(node);
+            let is_candidate = is_allowed && !is_repeated && self.health.admits(self.map, node);
+            is_candidate.then_some(Candidate { node, position, why })
         })
     }
 
     fn others_max(&self) -> usize {
         match self.reach {
+            _ if self.is_primary_only => 0,
             Reach::AllServers => usize::MAX,
             Reach::Owners => usize::from(self.near(None).next().is_none()),
             Reach::OnlyOwners => 0,

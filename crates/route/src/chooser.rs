@@ -3,13 +3,14 @@
 //! | pool | request | backend |
 //! |---|---|---|
 //! | ordinary backends | without a key | the one with the fewest open requests |
+//! | | with a key, if the pool has no failover | the key's first owner, and no other backend |
 //! | | an `any` read | an owner: the own zone first, then the less loaded of two |
 //! | | all others | the first [candidate](mod@crate::candidates) that has not failed the request |
 //! | storage nodes | an `any` read | an owner, as above |
 //! | | all others, `derived` ownership | the first owner that is alive and has not failed the request |
 //! | | all others, `claimed` ownership | the primary |
 //!
-//! An [`Affinity`] is the first candidate, and also comes before the first two rows. Its backend is passed if it is dead,
+//! An [`Affinity`] is the first candidate, and also comes before the choices by load. Its backend is passed if it is dead,
 //! or if it keeps failing and has no [state](AffinityCause::has_state) of the client. A read is an `any` read only if its
 //! route or its client says so.
 
@@ -55,9 +56,11 @@ pub struct Chooser<'a, S> {
 /// What the backends of a pool are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PoolKind {
-    /// Ordinary backends. Each one can stand in for another.
+    /// Ordinary backends, of which only a key's first owner can serve that key.
+    BackendsWithoutFailover,
+    /// Ordinary backends with failover. Each one can stand in for another.
     Backends,
-    /// Ordinary backends with `misses`. A value is found only at its owners.
+    /// Ordinary backends with failover and `misses`. A value is found only at its owners.
     BackendsWithValues,
     /// Storage nodes that copy nothing to each other.
     DerivedNodes,
@@ -206,9 +209,25 @@ impl<'a, S: BackendStates> Chooser<'a, S> {
     /// backup that is up comes first: it has the key's room, or the request [would hang](Self::would_hang).
     #[must_use]
     pub fn first_pool(&self, backup: &Self, prefers_backup: bool) -> Side {
+        if !self.may_leave_pool() {
+            return Side::Own;
+        }
         let own = self.order();
         let backup = backup.order();
         candidates(&own, Some(&backup), prefers_backup).next().map_or(Side::Own, |(side, _)| side)
+    }
+
+    /// Whether the route's other pool may get the request. A backup stands in for a whole pool. Without failover it gets no
+    /// write of a single owner, which would return without that write.
+    #[must_use]
+    pub fn may_leave_pool(&self) -> bool {
+        if !self.is_primary_only() || self.request.access != Access::Write {
+            return true;
+        }
+        let owner = self.map.owners(self.partition).primary();
+        let is_up = |node: &NodeEntry| node.phase == Phase::Active && !node.health.is_down();
+        let mut backends = (0..).map(NodeIndex).zip(self.map.nodes());
+        !backends.any(|(index, node)| Some(index) != owner && is_up(node))
     }
 
     /// Whether the request may get any backend of the pool, and would only time out at each of them.
@@ -223,6 +242,7 @@ impl<'a, S: BackendStates> Chooser<'a, S> {
     #[must_use]
     pub fn has_alternative(&self, position: u8) -> bool {
         match self.kind {
+            PoolKind::BackendsWithoutFailover => self.request.is_keyless && self.map.nodes().len() > 1,
             PoolKind::Backends | PoolKind::BackendsWithValues => self.map.nodes().len() > 1,
             PoolKind::ClaimedNodes if self.request.access != Access::ReadAny => false,
             PoolKind::DerivedNodes | PoolKind::ClaimedNodes => {
@@ -258,9 +278,14 @@ impl<'a, S: BackendStates> Chooser<'a, S> {
             interim: if self.request.has_random_choice() { None } else { self.interim },
             stand_in: if has_values { None } else { self.map.stand_in(self.partition) },
             reach: if is_only_copy { Reach::OnlyOwners } else { self.request.reach(has_values) },
+            is_primary_only: self.is_primary_only(),
             loads: self.backends,
             now: self.now,
         }
+    }
+
+    fn is_primary_only(&self) -> bool {
+        self.kind == PoolKind::BackendsWithoutFailover && !self.request.is_keyless
     }
 
     /// The fast path: the primary, if no rule can choose another backend.
@@ -279,14 +304,18 @@ impl<'a, S: BackendStates> Chooser<'a, S> {
     #[inline(never)]
     fn choose_by_all_rules(&self) -> PickOutcome {
         match self.kind {
-            PoolKind::Backends | PoolKind::BackendsWithValues => self.choose_backend(),
+            PoolKind::BackendsWithoutFailover | PoolKind::Backends | PoolKind::BackendsWithValues => {
+                self.choose_backend()
+            }
             PoolKind::DerivedNodes | PoolKind::ClaimedNodes => self.choose_node(),
         }
     }
 
     fn choose_backend(&self) -> PickOutcome {
         let has_failed = !self.failed.backends.is_empty();
-        let by_load = if self.request.is_keyless && (self.affinity.is_none() || has_failed) {
+        let by_load = if self.is_primary_only() {
+            None
+        } else if self.request.is_keyless && (self.affinity.is_none() || has_failed) {
             self.least_loaded_backend()
         } else if self.request.access == Access::ReadAny && self.affinity.is_none() && !has_failed {
             self.least_loaded_owner()
@@ -407,8 +436,9 @@ impl PoolKind {
     /// The kind of a pool with this map. `is_plain`: its backends know nothing of ringway.
     #[inline]
     #[must_use]
-    pub fn of(map: &Map, is_plain: bool, has_misses: bool) -> Self {
+    pub fn of(map: &Map, is_plain: bool, has_failover: bool, has_misses: bool) -> Self {
         match map.settings().ownership {
+            _ if is_plain && !has_failover => Self::BackendsWithoutFailover,
             _ if is_plain && has_misses => Self::BackendsWithValues,
             _ if is_plain => Self::Backends,
             Ownership::Derived => Self::DerivedNodes,

@@ -10,6 +10,8 @@ use crate::outlier::{OutlierDetector, OutlierOptions};
 
 /// How long after a response a node that looks dead gets all requests for its partitions.
 const RESPONDING_TIME: Duration = Duration::from_secs(1);
+/// [`Absence::asked_at`] moves in steps of this length, so that most requests change no record.
+const ASKED_AT_STEP: Duration = Duration::from_millis(250);
 
 /// The record of one backend. The default describes a healthy one.
 ///
@@ -22,12 +24,21 @@ pub struct BackendHealth {
     last_failure: Option<Failure>,
     /// Until when the node gets all its requests although it looks dead.
     responds_until: Option<Duration>,
+    /// Set while requests wait for the backend's return. `None` after a success.
+    absence: Option<Absence>,
     /// The time in which other nodes forward the requests for this node.
     pub bypass: Bypass,
     /// The last request that the node should have forwarded has failed.
     pub has_failed_detour: bool,
     /// The node has named a primary that this router did not know.
     pub knows_other_nodes: bool,
+}
+
+/// The time in which requests have found a backend unavailable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Absence {
+    since: Duration,
+    asked_at: Duration,
 }
 
 /// How an attempt has failed. A `key` is the hash of the request's key, or `None` for a request without one.
@@ -90,7 +101,22 @@ impl BackendHealth {
     /// Records a response without an error.
     pub fn record_success(&mut self) {
         self.last_failure = None;
+        self.absence = None;
         self.outlier.succeeded();
+    }
+
+    /// Records that a request finds the backend unavailable. Returns how much longer the request may wait for it.
+    ///
+    /// All requests of one outage share `wait_max`, so a backend that stays down does not fill the proxy with waiting
+    /// requests. After `wait_max` without a request, the backend may have been up meanwhile, and a new outage begins.
+    pub fn await_return(&mut self, now: Duration, wait_max: Duration) -> Duration {
+        let is_current = |absence: &Absence| now <= absence.asked_at + ASKED_AT_STEP + wait_max;
+        let mut absence = self.absence.filter(is_current).unwrap_or(Absence { since: now, asked_at: now });
+        if now >= absence.asked_at + ASKED_AT_STEP {
+            absence.asked_at = now;
+        }
+        self.absence = Some(absence);
+        (absence.since + wait_max).saturating_sub(now)
     }
 
     /// Records a good head whose body is still to come. After a broken body, only [`Self::record_whole_body`] is a success.

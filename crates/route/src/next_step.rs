@@ -64,6 +64,8 @@ pub struct RetryFacts {
     pub has_reached_backend: bool,
     /// A backend that the request has not reached may be back soon, and the request has not waited for that.
     pub may_await_redial: bool,
+    /// Only the key's first owner can serve the request in this pool, and the request has time left to wait for it.
+    pub may_await_owner: bool,
     /// The state of the route's other pool, if that has a candidate and has not had the request.
     pub other_pool: Option<PoolHealth>,
     /// A directory has named the pool, and has not been asked again.
@@ -91,6 +93,8 @@ pub enum Step {
     Hold(Reason),
     /// Try the unreached candidates again, and wait for their connections this time.
     AwaitRedial(Reason),
+    /// Hold the request until the only backend that can serve its key is back.
+    AwaitOwner(Reason),
     /// Go on in another pool.
     ChangePool(PoolChange, Reason),
     /// Drop the response, and send the read to the backend of its key. No backend has failed.
@@ -203,10 +207,26 @@ fn without_candidate(cause: Reason, facts: &RetryFacts) -> Step {
         // The request has paid for a retry, and has not had it.
         _ if facts.has_reached_backend && facts.verdict.is_none() => Step::NextOwner(cause),
         _ if facts.has_directory && is_unsent => Step::ChangePool(PoolChange::AskDirectory, cause),
+        _ if facts.may_await_owner && may_be_restart(cause) => match facts.has_writer_closed {
+            true => Step::Fail(Reason::ClientClosed),
+            false => Step::AwaitOwner(cause),
+        },
         _ if facts.may_await_redial => Step::AwaitRedial(cause),
         Some(PoolHealth::Down) => Step::ChangePool(PoolChange::OtherPool, cause),
         None => Step::Fail(cause),
     }
+}
+
+/// Whether a restart of the backend explains why a request was not sent. It explains no wrong certificate or protocol.
+fn may_be_restart(cause: Reason) -> bool {
+    matches!(
+        cause,
+        Reason::UpstreamRefused
+            | Reason::UpstreamUnreachable
+            | Reason::UpstreamConnectTimeout
+            | Reason::UpstreamReset
+            | Reason::NoLiveOwner
+    )
 }
 
 impl Step {
@@ -216,7 +236,8 @@ impl Step {
         match self {
             Self::Respond | Self::Fail(_) | Self::Resend(_) | Self::UndoSpread => None,
             Self::NextOwner(cause) | Self::Retry(cause) | Self::Follow(cause) => Some(cause),
-            Self::Hold(cause) | Self::AwaitRedial(cause) | Self::ChangePool(_, cause) => Some(cause),
+            Self::Hold(cause) | Self::AwaitRedial(cause) | Self::AwaitOwner(cause) => Some(cause),
+            Self::ChangePool(_, cause) => Some(cause),
         }
     }
 }

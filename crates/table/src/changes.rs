@@ -219,10 +219,25 @@ impl TableChanges {
         (still_waits || (counts.has_lost_most() && counts.before - after > 1)).then_some(counts)
     }
 
-    /// A hash of the keys of all changes that are not in use. It is the same in all processes.
+    /// The numbers of rows, if the first table would have less than half of those that an earlier process has used. Call this
+    /// only before the first table. As in [`Self::unconfirmed`], the loss of a single row does not count.
+    #[must_use]
+    pub fn unconfirmed_first(&self, recorded_rows: usize) -> Option<LoadCounts> {
+        let after = self.unchanged_first_keys().count() + self.pending.values().flatten().count();
+        let counts = LoadCounts { before: recorded_rows, after, changed: after };
+        (counts.has_lost_most() && recorded_rows - after > 1).then_some(counts)
+    }
+
+    /// A hash of the keys of all rows and changes that are not in use. It is the same in all processes.
     #[must_use]
     pub fn digest(&self) -> u64 {
-        self.pending.keys().fold(0, |sum: u64, key| sum.wrapping_add(hash_of(key)))
+        let keys = self.pending.keys().map(|key| &**key).chain(self.unchanged_first_keys());
+        keys.fold(0, |sum: u64, key| sum.wrapping_add(hash_of(key)))
+    }
+
+    fn unchanged_first_keys(&self) -> impl Iterator<Item = &[u8]> {
+        let keys = self.first.iter().flat_map(|first| first.iter()).map(|(_, row)| row.key);
+        keys.filter(|key| !self.pending.contains_key(*key))
     }
 
     /// The first row of the source whose value is no target.
@@ -375,6 +390,16 @@ mod tests {
         };
         assert_eq!(removed_by_order(&["a"]), "b,x;c,x;d,x;e,x");
         assert_eq!(removed_by_order(&["a", "b", "c", "d"]), "e,x");
+    }
+
+    #[test]
+    fn first_rows_need_a_confirmation_if_an_earlier_process_has_had_more_than_twice_as_many() {
+        let mut changes = TableChanges::default();
+        for key in ["a", "b", "c"] {
+            changes.add(key.as_bytes(), Some(b"x"));
+        }
+        let counts = |recorded_rows| changes.unconfirmed_first(recorded_rows).map(|it| (it.before, it.after));
+        assert_eq!([0, 3, 6, 7].map(counts), [None, None, None, Some((7, 3))]);
     }
 
     #[test]

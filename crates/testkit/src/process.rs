@@ -22,13 +22,15 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a command. Its stdout and stderr are appended to `NAME.out` and `NAME.log` in `dir`.
+    /// Starts a command. Its stdout and stderr are appended to `NAME.out` and `NAME.log` in `dir`. A proxy keeps its state
+    /// file in `dir/proxy-state`.
     #[must_use]
     pub fn start(mut command: Command, dir: &Path, name: &str) -> Self {
         print_logs_at_termination();
         let [out, log] = ["out", "log"].map(|ending| dir.join(format!("{name}.{ending}")));
         let open =
             |path: &Path| fs::File::options().create(true).append(true).open(path).expect("a log file");
+        command.env("STATE_DIRECTORY", dir.join("proxy-state"));
         let child = command.stdin(Stdio::null()).stdout(open(&out)).stderr(open(&log)).spawn();
         let child = child.unwrap_or_else(|error| {
             panic!("{command:?} does not start ({error}); `cargo xtask test` installs what the tests need")

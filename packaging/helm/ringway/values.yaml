@@ -4,6 +4,19 @@
 #   routes: [{ key: { target: true } }]
 config:
 
+# failover says whether other pods may serve a key while its owner is down. It applies to each HTTP pool with keys whose
+# settings in `config` leave that open. It has no default: a pool from Kubernetes or another source needs the choice.
+#   true   for caches, and for pods that keep nothing that must last
+#   false  for pods that each keep their own data; requests wait for the owner, and keys move only by `ringway commit`
+failover:
+
+# The proxies keep their committed lists, and the sizes of their tables, in a state file. By default it is in an
+# emptyDir, so a replaced pod remembers nothing, and trusts the list that it finds.
+persistence:
+  # persistence.existingClaim names a PersistentVolumeClaim for that file. All proxy pods mount it, so it needs the
+  # access mode ReadWriteMany, unless they run on one node.
+  existingClaim: ""
+
 tls:
   # tls.secretName names a Secret with tls.crt and tls.key, which appear in /etc/ringway-tls. They become `tls` of
   # `config`, unless it has that section. For HTTPS at its usual port, also set service.port to 443.

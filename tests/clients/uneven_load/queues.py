@@ -37,7 +37,8 @@ def steps(example: Example) -> str:
     # With four workers, a fifth request would wait unseen in the kernel.
     with gunicorn(example, "a", 2 * OPEN_MAX) as a, gunicorn(example, "b", 2 * OPEN_MAX) as b:
         backends = {"a": a, "b": b}
-        with ringway(example, backends, f"queue: {{ open_max: {OPEN_MAX}, time: 10s }}") as (address, admin):
+        settings = f"failover: true, queue: {{ open_max: {OPEN_MAX}, time: 10s }}"
+        with ringway(example, backends, settings) as (address, admin):
             asyncio.run(flood("ringway, before gunicorn with spare workers", address, seconds=5))
             asyncio.run(kill_full_backend(example, address, admin, backends))
     for name in backends:

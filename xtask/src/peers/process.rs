@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
+use crate::processes::start_without_state;
 use crate::run;
 
 pub(super) use crate::processes::{now, sleep};
@@ -116,6 +117,7 @@ impl ProcessTree {
         let log = machine.dir.join(format!("{name}.log"));
         let file = File::create(&log).with_context(|| log.display().to_string())?;
         command.stdout(file.try_clone()?).stderr(file);
+        start_without_state(&mut command, &log);
         let child = command.spawn().with_context(|| format!("cannot start {name}"))?;
         Ok(Self { name: name.to_owned(), child, log, stop_timeout: STOP_TIMEOUT })
     }

@@ -84,7 +84,7 @@ fn config(release: &Release, diff_id: &str) -> String {
   "os": "linux",
   "config": {{
     "User": "{USER}:{USER}",
-    "Env": ["PATH=/usr/bin"],
+    "Env": ["PATH=/usr/bin", "STATE_DIRECTORY=/{HOME}"],
     "WorkingDir": "/{HOME}",
     "Entrypoint": ["/usr/bin/ringway"],
     "Cmd": ["--help"],

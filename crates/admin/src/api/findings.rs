@@ -209,16 +209,9 @@ pub struct ProtocolView {
 }
 
 impl ProtocolView {
-    /// The flag by which earlier versions recognise a protocol without failover.
-    pub(crate) fn flag(&self) -> Option<String> {
-        (!self.fails_over).then(|| format!("is_{}", self.name.to_lowercase()))
-    }
-
-    /// The protocol that an earlier version means by this flag.
-    pub(super) fn of_flag(flag: &str) -> Option<Self> {
-        let (initial, rest) = flag.strip_prefix("is_")?.split_at_checked(1)?;
-        let name = initial.to_uppercase() + rest;
-        Some(Self { name, unit: "commands".to_owned(), fails_over: false, has_routes: false })
+    /// [`PoolTraits::supervises_backends`].
+    pub fn supervises_backends(&self) -> bool {
+        !self.has_routes
     }
 }
 
@@ -230,6 +223,6 @@ impl From<PoolTraits> for ProtocolView {
 
 impl Default for ProtocolView {
     fn default() -> Self {
-        HttpPool.traits().into()
+        HttpPool { has_failover: true }.traits().into()
     }
 }

@@ -583,15 +583,12 @@ pub struct BackendsView {
     /// The problems in the responses that clients get, and those that the protocol finds.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub answers: Vec<FindingView>,
-    /// The protocol of the servers; `None` from earlier versions. [`Self::protocol`] covers those.
+    /// The protocol of the servers. `None` stands for HTTP with failover.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub protocol: Option<ProtocolView>,
     /// What the protocol says about the state of the pool, besides its findings.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub notes: Vec<String>,
-    /// `is_NAME: true` for a protocol without failover, and the fields of later versions.
-    #[serde(flatten)]
-    pub flags: BTreeMap<String, serde_json::Value>,
 }
 
 /// The process that announces a server.
@@ -611,8 +608,7 @@ pub struct CompanionView {
 impl BackendsView {
     /// The protocol of the servers.
     pub fn protocol(&self) -> ProtocolView {
-        let of_flag = || self.flags.keys().find_map(|flag| ProtocolView::of_flag(flag));
-        self.protocol.clone().or_else(of_flag).unwrap_or_default()
+        self.protocol.clone().unwrap_or_default()
     }
 }
 
@@ -744,6 +740,9 @@ pub struct ReloadView {
     pub needs_restart: Vec<String>,
     /// Warnings about the file, as `ringway check` prints them, and about changes that are not in use yet.
     pub warnings: Vec<String>,
+    /// A list waits for `ringway commit`. Its settings in `changed` are read, and may not be in use.
+    #[serde(default)]
+    pub needs_commit: bool,
 }
 
 /// The body of a request to `/v1/explain/request`: the client's request that should be explained.

@@ -178,7 +178,7 @@ impl<'f> Part<'f> {
             }
             (BackendDown | NotChecked, _) => match self.failure {
                 Some(Failure::CheckRejected | Failure::CheckMisread) => {
-                    effect.reason == Some(Reason::NoLiveOwner)
+                    matches!(effect.reason, Some(Reason::NoLiveOwner | Reason::OwnerDown))
                 }
                 _ if effect.backends().len() == 1 || effect.has_ended() => true,
                 Some(Failure::Unhealthy) => true,

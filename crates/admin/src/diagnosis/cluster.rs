@@ -1,6 +1,7 @@
 //! The findings that follow from the map, the members and the nodes' reports.
 
 use ringway_control::Impairment;
+use ringway_reason::advice::FAILOVER_CHOICE;
 use ringway_reason::failure::Failure;
 use ringway_reason::finding::{Code, Finding, Subject};
 
@@ -37,8 +38,8 @@ pub(super) fn service_findings(members: &MembersView, map: &MapView) -> Vec<Find
         let is_alone = members.backends.is_none() && members.members.len() <= 1;
         findings.push(if is_alone { finding } else { finding.without_remedy() });
     }
-    // Without failover, the protocol says why each backend is unusable. Advice to restart one could lose keys.
-    if !members.protocol().fails_over {
+    // Such a protocol says why each backend is unusable. Advice to restart one could lose keys.
+    if members.protocol().supervises_backends() {
         return findings;
     }
     findings.extend(members.health_ignored.then(|| ignored_health(members, map)));
@@ -80,10 +81,11 @@ fn ignored_health(members: &MembersView, map: &MapView) -> Finding {
 
 /// The state of each node, of the list and of the moves.
 pub(super) fn node_findings(members: &MembersView, map: &MapView) -> Vec<Finding> {
-    let fails_over = members.protocol().fails_over;
+    let is_supervised = members.protocol().supervises_backends();
     // A drained or evicted node that owns nothing is not a problem.
-    let is_unavailable =
-        |node: &&NodeView| fails_over && node.health != "alive" && (node.owned > 0 || node.phase == "active");
+    let is_unavailable = |node: &&NodeView| {
+        !is_supervised && node.health != "alive" && (node.owned > 0 || node.phase == "active")
+    };
     let mut findings: Vec<_> =
         map.nodes.iter().filter(is_unavailable).map(|node| unavailable_node(node, members, map)).collect();
     findings.extend(map.nodes.iter().filter_map(impaired_node));
@@ -95,9 +97,10 @@ pub(super) fn node_findings(members: &MembersView, map: &MapView) -> Vec<Finding
     findings
 }
 
-/// The stopped backends of a pool without failover that its protocol does not report, because the list lacks them.
+/// The stopped backends of a supervised pool that its protocol does not report, because the list lacks them.
 pub(super) fn stopped_owners(members: &MembersView, map: &MapView, reported: &[Finding]) -> Vec<Finding> {
-    let Some(backends) = members.backends.as_ref().filter(|_| !members.protocol().fails_over) else {
+    let Some(backends) = members.backends.as_ref().filter(|_| members.protocol().supervises_backends())
+    else {
         return Vec::new();
     };
     let is_reported = |id: &str| {
@@ -120,8 +123,10 @@ fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Fi
         Some((_, failure)) => failure.headline(&node.id, false),
         None => format!("{} {}", node.id, text::state_of(&node.health)),
     };
+    let has_failover = members.protocol().fails_over;
     let is_other_up = || map.nodes.iter().any(|other| other.health == "alive" && other.phase == "active");
     let fault = match (members.backends.is_some(), map.cluster.replicas) {
+        (true, _) if !has_failover => format!("{state}, and requests for its keys wait and then get 503"),
         (true, 1) => format!("{state}, and requests for its keys fail"),
         (true, _) if is_other_up() => format!("{state}, and other backends get its requests"),
         (true, _) => format!("{state}, and no other backend is up"),
@@ -135,6 +140,7 @@ fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Fi
     };
     let failure = check.map_or(Failure::Down, |(_, failure)| failure);
     let problem = |fault: String, remedy: &str| {
+        let remedy = if has_failover { remedy.to_owned() } else { format!("{remedy}; {FAILOVER_CHOICE}") };
         Finding::problem(Code::BackendDown, of_node(&node.id), fault, remedy).with_failure(failure)
     };
     if members.health_ignored && members.backends.is_none() && map.claims.is_none() && node.health == "dead" {
@@ -143,7 +149,7 @@ fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Fi
     }
     let mut step = failure.step(false);
     let is_announced = members.backends.as_ref().is_some_and(|list| list.companions.contains_key(&node.id));
-    if is_announced {
+    if is_announced && has_failover {
         step += &format!("; if it is gone for good, `ringway evict {}` gives its keys away", node.id);
     }
     if let Some((error, _)) = check {
@@ -153,6 +159,11 @@ fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Fi
         (_, Some(reason)) if is_announced => problem(format!("{fault}; {reason}"), &step),
         ("left", Some(reason)) if members.backends.iter().any(|list| list.source.ends_with(".gossip")) => {
             problem(format!("{fault}; {reason}"), "announce another backend in this pool")
+        }
+        ("left", Some(reason))
+            if !members.backends.iter().any(|list| list.source.ends_with(".kubernetes")) =>
+        {
+            problem(format!("{fault}; {reason}"), "list it with an address at which it runs")
         }
         ("left", Some(reason)) => problem(
             format!("{fault}; {reason}"),

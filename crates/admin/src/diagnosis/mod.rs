@@ -81,7 +81,7 @@ pub fn diagnose(facts: Facts<'_>) -> Diagnosis {
         None => reported_findings(members),
     };
     let mut findings = cluster::service_findings(members, map);
-    if !members.protocol().fails_over && own.iter().any(|finding| !finding.is_warning()) {
+    if members.protocol().supervises_backends() && own.iter().any(|finding| !finding.is_warning()) {
         // The protocol says why the pool is not ready.
         findings.clear();
     }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
 use ringway_control::ClusterView;
-use ringway_control::backends::{RenamedBackend, UnresolvedBackend, UnusableEntry};
+use ringway_control::backends::{OwnerChanges, RenamedBackend, UnresolvedBackend, UnusableEntry};
 use ringway_reason::failure::Failure;
 use ringway_reason::finding::{Code, Finding, Severity, Subject};
 
@@ -93,7 +93,7 @@ pub(super) fn findings(own: &OwnFacts<'_>, members: &MembersView, map: &MapView)
         findings.extend(one_key::finding(origin, &own.requests.servers(), &map.nodes));
     }
     findings.extend(hot_key);
-    match announced::no_active_server(own.view, map).filter(|_| members.protocol().fails_over) {
+    match announced::no_active_server(own.view, map).filter(|_| !members.protocol().supervises_backends()) {
         Some(finding) => findings.push(finding),
         None => findings.extend(map.nodes.iter().filter_map(|node| drained_node(node, own.view))),
     }
@@ -101,9 +101,12 @@ pub(super) fn findings(own: &OwnFacts<'_>, members: &MembersView, map: &MapView)
     findings.extend(announced::findings(own.view, map));
     findings.extend(zones::finding(own.zone.as_ref(), own.view.backends.as_ref(), map));
     if let Some(backends) = &own.view.backends {
-        findings.extend(unresolved_hosts(&backends.unresolved));
-        findings.extend(unusable_entries(&backends.source, &backends.unusable));
-        findings.extend(renamed_backends(&backends.source, &backends.renamed));
+        findings.extend(unresolved_hosts(&backends.unresolved, backends.owner_changes));
+        findings.extend(unusable_entries(&backends.source, &backends.unusable, backends.owner_changes));
+        // Without failover, the pending change names them, and no key has moved.
+        if backends.owner_changes == OwnerChanges::AtOnce {
+            findings.extend(renamed_backends(&backends.source, &backends.renamed));
+        }
     }
     findings.extend(own.certificates.iter().filter_map(|dates| certificate(dates, own.now)));
     let undecrypted =
@@ -230,7 +233,7 @@ fn drained_node(node: &NodeView, view: &ClusterView) -> Option<Finding> {
 
 /// The warnings about backends whose host names do not resolve: those that are left out, and those that a restart would
 /// leave out.
-fn unresolved_hosts(unresolved: &[UnresolvedBackend]) -> Vec<Finding> {
+fn unresolved_hosts(unresolved: &[UnresolvedBackend], owner_changes: OwnerChanges) -> Vec<Finding> {
     let (resolved_before, left_out): (Vec<_>, Vec<_>) =
         unresolved.iter().partition(|backend| backend.last_address.is_some());
     let warning = |backends: &[&UnresolvedBackend], consequence: &str| {
@@ -249,14 +252,18 @@ fn unresolved_hosts(unresolved: &[UnresolvedBackend]) -> Vec<Finding> {
             "correct the host name in the list or in DNS",
         ))
     };
-    let left_out = warning(&left_out, "until then, other backends get the keys");
+    let consequence = match owner_changes {
+        OwnerChanges::AtOnce => "until then, other backends get the keys",
+        _ => "until then, requests for its keys get 503",
+    };
+    let left_out = warning(&left_out, consequence);
     let resolved_before =
         warning(&resolved_before, "the last address stays in use, but a restart would forget it");
     left_out.into_iter().chain(resolved_before).collect()
 }
 
 /// The warnings about unusable entries: those that are left out, and those that a restart would leave out.
-fn unusable_entries(source: &str, unusable: &[UnusableEntry]) -> Vec<Finding> {
+fn unusable_entries(source: &str, unusable: &[UnusableEntry], owner_changes: OwnerChanges) -> Vec<Finding> {
     let (kept, left_out): (Vec<_>, Vec<_>) = unusable.iter().partition(|entry| entry.keeps_previous);
     let warning = |entries: &[&UnusableEntry], consequence: &str, remedy: &str| {
         let count = match entries.len() {
@@ -269,8 +276,14 @@ fn unusable_entries(source: &str, unusable: &[UnusableEntry]) -> Vec<Finding> {
         Some(Finding::warning(Code::EntryUnusable, Subject::Pool, fault, remedy))
     };
     let left_out = warning(&left_out, "left out of the list", "correct or remove each in the source");
-    let remedy =
-        "correct each in the source: a proxy that starts lacks the last valid form, and moves the keys";
+    let remedy = match owner_changes {
+        OwnerChanges::AtOnce => {
+            "correct each in the source: a proxy that starts lacks the last valid form, and moves the keys"
+        }
+        _ => {
+            "correct each in the source: a proxy that starts lacks the last valid form, and cannot serve the keys"
+        }
+    };
     left_out.into_iter().chain(warning(&kept, "kept in the last valid form", remedy)).collect()
 }
 
@@ -325,7 +338,10 @@ mod tests {
         };
         let last = Some("10.0.0.1".parse().unwrap());
         let faults = |backends: &[UnresolvedBackend]| -> Vec<String> {
-            unresolved_hosts(backends).into_iter().map(|warning| warning.fault).collect()
+            unresolved_hosts(backends, OwnerChanges::AtOnce)
+                .into_iter()
+                .map(|warning| warning.fault)
+                .collect()
         };
         assert_eq!(faults(&[]), Vec::<String>::new());
         let two = faults(&[backend(1, last), backend(2, None)]);
@@ -357,8 +373,12 @@ mod tests {
     fn unusable_entries_and_renamed_backends_are_named_in_warnings() {
         let entry =
             |n| UnusableEntry { keeps_previous: n == 0, ..UnusableEntry::new(None, &format!("key {n}")) };
-        assert!(unusable_entries("backends.etcd", &[]).is_empty() && renamed_backends("", &[]).is_none());
-        let found = unusable_entries("backends.etcd", &(0..8).map(entry).collect::<Vec<_>>());
+        assert!(
+            unusable_entries("backends.etcd", &[], OwnerChanges::AtOnce).is_empty()
+                && renamed_backends("", &[]).is_none()
+        );
+        let found =
+            unusable_entries("backends.etcd", &(0..8).map(entry).collect::<Vec<_>>(), OwnerChanges::AtOnce);
         assert!(
             found[0].fault.contains("has 7 entries") && found[0].fault.ends_with("key 5 | …"),
             "{found:?}"

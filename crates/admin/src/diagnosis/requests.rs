@@ -437,7 +437,7 @@ impl<'j> Judge<'j> {
         // The causes are those of the whole pool. Errors of other servers do not explain the silence of this one.
         let is_own = |label: &str| match failure {
             Failure::Silent => label == Reason::Deadline.label(),
-            Failure::Errors => !self.standards.protocol.traits().fails_over,
+            Failure::Errors => self.standards.protocol.traits().supervises_backends(),
             _ => matches!(failure, Failure::Status(_) | Failure::Resets | Failure::Incomplete),
         };
         let cause = self.main_cause(None, recent).filter(|(key, _)| is_own(key.1));

@@ -7,7 +7,7 @@ use super::*;
 pub(super) fn list_proxy() -> Standards<'static> {
     Standards {
         limits: FailureLimits::default(),
-        protocol: &HttpPool,
+        protocol: &HttpPool { has_failover: true },
         role: Role::ListProxy,
         table_routes: &[],
     }

@@ -249,10 +249,10 @@ fn node_whose_clock_differs_from_most_others_is_reported() {
 #[test]
 fn findings_of_an_earlier_version_get_their_severity_from_their_list() {
     let members = serde_json::from_value(serde_json::json!({
-        "asked": "p1", "ready": true, "digest": "d", "members": [], "health_ignored": true,
+        "asked": "p1", "ready": true, "digest": "d", "members": [],
         "warnings": [{ "fault": "a warning" }],
         "backends": {
-            "source": "pools.a", "missing": [], "failing": {}, "is_other": true,
+            "source": "pools.a", "missing": [], "failing": {},
             "answers": [{ "fault": "r1 fails", "next": "mend it", "node": "r1" }],
         },
     }));
@@ -260,6 +260,5 @@ fn findings_of_an_earlier_version_get_their_severity_from_their_list() {
     let findings = diagnose(Facts { members: &members, map: &map(), own: None, nodes: None }).findings;
     let shown: Vec<_> = findings.iter().map(|finding| (finding.to_string(), finding.is_warning())).collect();
     let expected = [("r1 fails; mend it".to_owned(), false), ("a warning".to_owned(), true)];
-    assert_eq!(shown, expected, "without failover, no finding advises a restart");
-    assert_eq!(members.protocol().name, "Other");
+    assert_eq!(shown, expected);
 }

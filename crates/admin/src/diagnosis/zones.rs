@@ -79,6 +79,8 @@ fn unmatched(own: &ZoneName, known: &BTreeSet<&str>) -> Finding {
 
 #[cfg(test)]
 mod tests {
+    use ringway_control::backends::OwnerChanges;
+
     use super::*;
     use crate::api::NodeView;
     use crate::diagnosis::tests::{self, node};
@@ -98,6 +100,8 @@ mod tests {
             read_at: None,
             backends: Vec::new(),
             own_zone,
+            owner_changes: OwnerChanges::AtOnce,
+            pending: None,
         }
     }
 

@@ -353,6 +353,7 @@ fn backend_event(event: &BackendEvent) -> Option<EventText> {
         BackendEvent::SourceReplaced { source } => {
             entry("backends_source", &"", format!("the list of {source} is in use, after a reload"))
         }
+        BackendEvent::ChangePending(change) => entry("change_pending", &change.digest, change.to_string()),
         BackendEvent::Up { id } => entry("backend_up", id, format!("{id} passes its health checks")),
         BackendEvent::Down { id, problem } => {
             entry("backend_down", id, format!("{id} fails its health checks: {problem}"))

@@ -45,16 +45,15 @@ pub(crate) fn assess(state: &AdminState) -> Assessment {
     let mut members = views::members(&sources.id, &map, &view);
     members.health_ignored = sources.health_view(&map) == HealthView::Ignored;
     if let Some(backends) = &mut members.backends {
-        let protocol = ProtocolView::from(sources.protocol.traits());
-        backends.flags.extend(protocol.flag().map(|flag| (flag, true.into())));
-        (backends.protocol, backends.notes) = (Some(protocol), sources.protocol.notes());
+        backends.protocol = Some(ProtocolView::from(sources.protocol.traits()));
+        backends.notes = sources.protocol.notes();
         backends.warming.extend(sources.ramp.iter().flat_map(|ramp| ramp.warming(&map)));
     }
     let mut reported = sources.protocol.findings();
     reported.extend(sources.reloader.iter().flat_map(|reloader| reloader.findings()));
     reported.extend(sources.restart.as_ref().and_then(crate::RestartHandle::finding));
     reported.extend((sources.certificate_findings)());
-    reported.extend((sources.tracing_finding)());
+    reported.extend((sources.process_findings)());
     let key_rates = (sources.key_rates)();
     let hot = hot::view(&key_rates, &map);
     let origin_of_only_key = hot::has_one_key(&key_rates).then(|| KeyOrigin::of(&(sources.routing)()));

@@ -99,15 +99,18 @@ async function explainToReader(S, text) {
   const { choice, key, owners, why, place } = explanation;
   if ((isRequest ? pool : place ? place.pool : S.pool) === S.pool) map.partition = explanation.partition;
   const others = owners.map(({ id }) => id).filter((id) => id !== choice);
+  const protocol = S.pools.find(({ name }) => name === pool)?.protocol ?? S.protocol;
+  const ifItFails = protocol?.fails_over === false ? ' No other backend gets this key.'
+    : others.length ? ` If it fails: ${others.join(', then ')}.` : '';
   if (route) start.push(', has the key ', el('code', {}, decodeURIComponent(key)), ', and');
   return [el('p', {}, ...start, ...(choice ? [' goes to ', bold(choice), '.'] : [' goes to no backend.'])),
-    el('p', { className: 'soft' }, `Why: ${why}.`, others.length ? ` If it fails: ${others.join(', then ')}.` : '')];
+    el('p', { className: 'soft' }, `Why: ${why}.`, ifItFails)];
 }
 
 /* The dialogue about a server: its figures, and how to stop it or take it out. */
 function serverDialog(S, node) {
   const { id, data, minute } = node, others = S.nodes.filter((n) => n.up && n.takesPart && n !== node).length;
-  const { last_check: check } = node, { fails_over: failsOver, unit, name } = S.protocol;
+  const { last_check: check } = node, { fails_over: failsOver, has_routes: hasRoutes, unit, name } = S.protocol;
   const companion = S.backends.companions?.[id], isStopped = node.health === 'left';
   const figures = [`Address ${companion?.address ?? data}`, companion ? `companion ${companion.state}` : '',
     node.check_problem ? `${isStopped ? '' : 'health check fails: '}${node.check_problem}` : '',
@@ -117,6 +120,8 @@ function serverDialog(S, node) {
     classesOf(node).map(([name, , count]) => `${num(count)} with ${name}`).join(', ')];
   const findings = S.findings.filter((finding) => finding.node === id && !finding.pool);
   const stop = !node.up ? point('note', 'It serves nothing at present.')
+    : !failsOver && hasRoutes ? point('bad', bold('No. '), 'Requests for its keys wait through a short restart, and '
+      + 'then get 503. Other backends get them only with ', el('code', {}, 'failover: true'), ', which suits caches.')
     : !failsOver ? point('bad', bold('No. '), `No other server has its keys, so ${unit} for them fail. If it has a `
       + 'replica, let that one take over first.')
     : S.cluster.replicas === 1 ? point('note', bold('Only if it is a cache. '), 'Its keys have no other owner. With ',
@@ -129,9 +134,12 @@ function serverDialog(S, node) {
     el('h3', {}, 'May I stop it for a few minutes?'), el('ul', {}, stop),
     el('h3', {}, 'How do I take it out for good?'),
     companion ? el('p', {}, el('code', {}, `ringway drain ${id}`), failsOver ? ' gives its keys to the other backends.'
+      : hasRoutes ? ', a copy of its data and a commit give its keys to the other backends.'
       : ', and a commit with --move, give its keys to the other servers.',
       ' Then stop its companion. For a backend that is '
       + 'gone: ', el('code', {}, `ringway evict ${id}`))
+    : !failsOver && hasRoutes ? el('p', {}, 'Set ', el('code', {}, 'drain: true'), ` in ${S.backends.source}, and copy `
+      + 'its data to the new owners. Then commit the change at every proxy, and take the backend out of the list.')
     : !failsOver ? el('p', {}, `Change the list, and commit it. The manual on ${name} says how its keys move.`)
       : el('p', {}, `Change the list in ${S.backends.source}. `, el('code', {}, 'drain: true'),
       ' gives its keys to the other backends, and it stays listed until you remove it. How many keys these are: ',

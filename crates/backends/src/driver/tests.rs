@@ -15,12 +15,7 @@ fn options(addresses: &[SocketAddr]) -> BackendsOptions {
         id: "proxy-1".parse().unwrap(),
         admin: None,
         version: "1".to_owned(),
-        backends: BackendSettings {
-            source: Source::List(listed.collect()),
-            ring_name: None,
-            hold_removed: Duration::from_secs(30),
-            health: Some(HealthOptions::default()),
-        },
+        backends: BackendSettings::new(Source::List(listed.collect())),
         connector: CheckConnector::plain(),
         seed: 7,
     }
@@ -159,4 +154,38 @@ async fn unusable_entry_is_in_the_view_and_does_not_reach_the_filter() {
     let view = views.wait_for(|view| !view.backends.as_ref().unwrap().unusable.is_empty()).await.unwrap();
     let problem = &view.backends.as_ref().unwrap().unusable[0].problem;
     assert!(problem.starts_with("web-2 has the address 127.0.0.1:1, as web-1 does"), "{problem}");
+}
+
+#[tokio::test]
+async fn commit_is_refused_while_the_next_process_would_not_know_it() {
+    let store = |count: u16| {
+        let addresses = Vec::from_iter((1..=count).map(|port| SocketAddr::from(([127, 0, 0, 1], port))));
+        let mut options = options(&addresses);
+        options.backends.health = None;
+        options.backends.set_failover(false, false);
+        options
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("state.json");
+    let state = StateFile::open(path.clone()).unwrap();
+    let context = ListContext { state: state.clone(), ..ListContext::default() };
+    let backends = Backends::start_with("backends".to_owned(), store(1), context);
+    backends.readiness().wait_for(Readiness::is_ready).await.unwrap();
+    let list = backends.reloader();
+    list.reload(store(2).backends).await.unwrap();
+    let digest = list.pending_change().unwrap().digest;
+
+    state.set_suspended(true);
+    assert!(list.commit(&digest).await.unwrap_err().contains("a hot restart is under way"));
+    state.set_suspended(false);
+
+    // No file can replace a directory.
+    std::fs::remove_file(&path).unwrap();
+    std::fs::create_dir(&path).unwrap();
+    assert!(list.commit(&digest).await.unwrap_err().contains("a restart would take the commit back"));
+    assert_eq!(backends.snapshot().load().nodes().len(), 1);
+
+    std::fs::remove_dir(&path).unwrap();
+    list.commit(&digest).await.unwrap();
+    assert_eq!(backends.snapshot().load().nodes().len(), 2);
 }

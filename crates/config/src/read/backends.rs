@@ -15,7 +15,7 @@ use ringway_proxy::{FailureLimits, QueueOptions, RoutingOptions};
 use ringway_topology::{ClusterSettings, NodeId, Ownership, ProxyRing, Weight};
 
 use super::network::{HOST_AND_PORT_PATTERN, Network, in_brackets};
-use super::{cluster, group, kubernetes, sources};
+use super::{cluster, failover, group, kubernetes, sources};
 use crate::problem::echo;
 use crate::section::{Field, NamedEntry, Section};
 use crate::settings::BackendSettings;
@@ -48,8 +48,9 @@ const ADDRESS: &str = "HOST:PORT, with a name or an IP address, and a port from 
 /// The settings of a list of servers.
 pub(super) fn keys() -> Vec<&'static str> {
     let sources = SOURCES.map(|(name, _)| name);
-    [&sources[..], &["ring_name", "hold_removed", "health", "misses", "failures", "slow_start", "queue"]]
-        .concat()
+    let others =
+        ["failover", "ring_name", "hold_removed", "health", "misses", "failures", "slow_start", "queue"];
+    [&sources[..], &others].concat()
 }
 
 /// Reads the section. Some of its settings belong to `routing`. Returns `None` if the section is missing or does not
@@ -77,6 +78,7 @@ pub(super) fn of_section(
     let ring_name = section.parsed("ring_name", RING_NAME, because);
     let health = health(section, &routing.upstream);
     routing.checks_responses = health.as_ref().is_some_and(|health| health.probe != Probe::Connect);
+    routing.failover = failover::read(section);
     routing.ask_former_owner = ask_former_owner(section);
     routing.slow_start = slow_start(section, routing.ask_former_owner.is_some());
     routing.queue = queue(section);
@@ -95,18 +97,12 @@ pub(super) fn of_section(
             .remedy("write for example `list: { web-1: \"10.0.0.11:8080\" }`");
         return None;
     };
-    let mut source = unnamed.map(Source::List).or_else(|| read(field))?;
-    if let Source::Kubernetes(options) = &mut source {
-        options.pods.have_data = routing.ask_former_owner.is_some();
-    }
-    if let Source::Gossip(options) = &source {
+    let source = unnamed.map(Source::List).or_else(|| read(field))?;
+    if source.gossip().is_some() {
         group::warn_of_hold_removed(section);
         hold_removed = Duration::ZERO;
-        if routing.ask_former_owner.is_none() && !section.has("", "redis") {
-            source = Source::GossipWithFallback(options.clone());
-        }
     }
-    Some(BackendSettings { source, ring_name, hold_removed, health })
+    Some(BackendSettings { ring_name, hold_removed, health, ..BackendSettings::new(source) })
 }
 
 /// Reads the shares of failed requests from which on `ringway status` says that something is wrong.
@@ -200,13 +196,6 @@ pub(super) fn check_servers(
         warn_of_own_address(parent, servers, network, list);
         warn_of_unspecified_address(parent, servers, list);
         warn_of_ipv4_twins(parent, servers, list);
-    }
-    if cluster.replicas > 1 && parent.has(servers, "misses") {
-        parent
-            .warn_in(servers, "misses", format!("can lose writes with `replicas: {}`", cluster.replicas))
-            .accepted("`replicas: 1`")
-            .because("the next owner takes the writes of a backend that is down, and that backend returns with old values")
-            .remedy("set `replicas: 1` in the placement, unless the backends copy their values to each other");
     }
     if let Some(ring) = cluster.algorithm.ring() {
         check_ring_names(parent, servers, ring, settings);

@@ -96,7 +96,7 @@ mod tests {
     /// The TLS settings of an etcd source with `tls_lines` in its section, or the problems.
     fn read(endpoint: &str, tls_lines: &str) -> Result<ringway_backends::ClientTls, String> {
         let text = format!(
-            "backends: {{ etcd: {{ endpoints: ['{endpoint}'], prefix: /web/, {tls_lines} }} }}\nroutes: [{{ key: {{ host: true }} }}]\n"
+            "backends: {{ failover: true, etcd: {{ endpoints: ['{endpoint}'], prefix: /web/, {tls_lines} }} }}\nroutes: [{{ key: {{ host: true }} }}]\n"
         );
         match load_str("f.yaml", &text).map_err(|problems| problems.to_string())?.config {
             Config::Proxy(config) => match config.backends.unwrap().source {

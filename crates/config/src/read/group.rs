@@ -115,7 +115,7 @@ mod tests {
     use crate::{Config, load_str};
 
     #[test]
-    fn pool_with_misses_or_redis_never_falls_back_to_drained_servers() {
+    fn only_a_pool_with_failover_and_without_misses_falls_back_to_drained_servers() {
         let falls_back = |more: &str| {
             let routes =
                 if more.contains("redis") { "" } else { "routes: [{ pool: a, key: { host: true } }]" };
@@ -127,8 +127,9 @@ mod tests {
             matches!(config.pools["a"].backends.source, Source::GossipWithFallback(_))
         };
         assert_eq!(
-            ["", "misses: {}", "redis: { listen: '127.0.0.1:2' }"].map(falls_back),
-            [true, false, false]
+            ["failover: true", "", "failover: true, misses: {}", "redis: { listen: '127.0.0.1:2' }"]
+                .map(falls_back),
+            [true, false, false, false]
         );
     }
 }

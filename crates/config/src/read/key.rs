@@ -31,9 +31,18 @@ const SOURCE_NAMES: [&str; 12] = [
 ];
 const ACCEPTED: &str = "one of path, header, query, cookie, host, target, client, token, certificate, json, conversation or sticky_cookie";
 
+/// Which requests without a key go to any healthy backend. The others are refused.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WithoutKey {
+    Refuse,
+    Reads,
+    Any,
+}
+
 /// Reads the place of a route's key, and which part of the key is hashed.
 pub(super) fn read(
     route: &Section<'_>,
+    policy: &mut RoutePolicy,
     matching: Option<&RouteMatch>,
     former_proxy: Option<ProxyRing>,
 ) -> Option<(KeySource, Option<KeyPart>)> {
@@ -59,10 +68,14 @@ pub(super) fn read(
     check_order(&field, &sources)?;
     // The first response sets the cookie, so a client's first request has none and must be accepted.
     let has_cookie = sources.iter().any(is_from_cookie);
-    let because = "a request without a key is refused with 400, or goes to any healthy backend";
-    let without_key = route.choice("without_key", &[("refuse", false), ("any", true)], because);
+    let because = "a request without a key is refused with 400, or goes to any healthy backend; with `reads`, only if it reads";
+    let choices = [("refuse", WithoutKey::Refuse), ("reads", WithoutKey::Reads), ("any", WithoutKey::Any)];
+    let without_key = route.choice("without_key", &choices, because);
     if !matches!(sources.last(), Some(KeySource::Sticky(_))) {
-        sources.extend(without_key.unwrap_or(has_cookie).then_some(KeySource::Unkeyed));
+        if without_key.map_or(has_cookie, |choice| choice != WithoutKey::Refuse) {
+            sources.push(KeySource::Unkeyed);
+        }
+        policy.writes_need_key = without_key == Some(WithoutKey::Reads);
     } else if without_key.is_some() {
         route
             .warn("without_key", "has no effect beside `sticky_cookie`")

@@ -94,6 +94,7 @@ mod tests {
     /// The source of a pool with these settings, or the problems.
     fn read(source: &str, more: &str) -> Result<KubernetesOptions, String> {
         let routes = if more.contains("redis") { "" } else { "routes: [{ pool: a, key: { host: true } }]" };
+        let more = if more.is_empty() { "failover: true" } else { more };
         let text = format!("pools: {{ a: {{ kubernetes: {{ {source} }}, {more} }} }}\n{routes}\n");
         let Config::Proxy(config) = load_str("f.yaml", &text).map_err(|it| it.to_string())?.config else {
             panic!("the file is a proxy's")
@@ -112,11 +113,12 @@ mod tests {
     }
 
     #[test]
-    fn pods_have_data_with_misses_and_with_redis() {
+    fn pods_have_data_without_failover_with_misses_and_with_redis() {
         let have_data = |more| read("service: a", more).unwrap().pods.have_data;
         assert_eq!(
-            ["", "misses: {}", "redis: { listen: '127.0.0.1:1' }"].map(have_data),
-            [false, true, true]
+            ["failover: true", "failover: false", "misses: {}", "redis: { listen: '127.0.0.1:1' }"]
+                .map(have_data),
+            [false, true, true, true]
         );
     }
 

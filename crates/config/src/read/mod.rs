@@ -9,6 +9,7 @@ mod client_auth;
 mod client_tls;
 mod cluster;
 mod edge;
+mod failover;
 mod front_door;
 mod gossip;
 mod group;
@@ -190,7 +191,7 @@ fn proxy(root: &Section<'_>, environment: Environment<'_>) -> Option<Config> {
         rule_items = access_rules::read(&section, &edge, &mut routing);
     }
     routing.https_port = network::https_port(root, &network, &edge);
-    let backends = backends::read(root, &mut routing);
+    let mut backends = backends::read(root, &mut routing);
     timeouts::raise_defaults(&mut routing);
     routing.headers.plain_backends = has_backends;
     if has_backends && !root.has("outlier", "dead_percent_max") {
@@ -218,6 +219,14 @@ fn proxy(root: &Section<'_>, environment: Environment<'_>) -> Option<Config> {
     pools::check_redis(root, &mut pools, &mut network, &edge, (&routing, &tables));
     pools::check_routes(root, &pools, &routing);
     tables::check(root, &tables, &routing);
+    // A refused route may have said that its pool needs failover.
+    if !route_items.is_empty() {
+        if let Some((backends, cluster)) = backends.as_mut().zip(cluster.as_ref()) {
+            failover::settle_backends(root, &mut routing, backends, cluster.replicas);
+        }
+        failover::settle_pools(root, &routing, &mut pools);
+        failover::settle_routes(&route_items, &mut routing, &pools);
+    }
     pools::drop_removed_at_once(&mut pools, &routing);
     other_server::keep_pools_awake(&mut pools, &routing);
     routes::check_reads(root, cluster.as_ref(), &routing);

@@ -34,8 +34,13 @@ pub(super) fn read(
     network: &Network,
 ) -> BTreeMap<String, PoolSettings> {
     let Some(field) = root.field("pools") else { return BTreeMap::new() };
-    let mut general =
-        RoutingOptions { ask_former_owner: None, slow_start: Duration::ZERO, queue: None, ..general.clone() };
+    let mut general = RoutingOptions {
+        failover: None,
+        ask_former_owner: None,
+        slow_start: Duration::ZERO,
+        queue: None,
+        ..general.clone()
+    };
     if !root.has("outlier", "dead_percent_max") {
         // As at the top of the file: this process checks the servers itself.
         general.outlier.dead_percent_max = 100;
@@ -95,6 +100,7 @@ fn pool(field: &Field<'_>, general: &RoutingOptions, network: &Network) -> Optio
         retries: routing.upstream.retries,
         budget: routing.budget,
         outlier: routing.outlier,
+        failover: routing.failover,
         ask_former_owner: routing.ask_former_owner,
         slow_start: routing.slow_start,
         queue: routing.queue,
@@ -355,12 +361,13 @@ mod tests {
     }
 
     #[test]
-    fn misses_with_several_replicas_is_a_warning() {
-        let list = "list: { a: '10.0.0.1:80' }, misses: {}";
+    fn misses_with_failover_and_several_replicas_is_a_warning() {
+        let list = "list: { a: '10.0.0.1:80' }, misses: {}, failover: true";
         for (settings, route, expected) in [
             (format!("pools: {{ api: {{ {list} }} }}"), "pool: api,", true),
             (format!("pools: {{ api: {{ {list}, replicas: 1 }} }}"), "pool: api,", false),
             (format!("backends: {{ {list} }}"), "", true),
+            (format!("backends: {{ {} }}", list.replace("true", "false")), "", false),
             (format!("backends: {{ {list} }}\ncluster: {{ replicas: 1 }}"), "", false),
         ] {
             let text = format!("{settings}\nroutes: [{{ {route} key: {{ host: true }} }}]\n");

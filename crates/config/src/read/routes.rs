@@ -142,7 +142,7 @@ fn route(
         && section.field("key").is_none()
     {
         true => Some((KeySource::Unkeyed, None)),
-        false => key::read(&section, matching.as_ref(), former_proxy),
+        false => key::read(&section, policy.get_or_insert_default(), matching.as_ref(), former_proxy),
     };
     let reads = reads(&section, has_pool || options.headers.plain_backends);
     let name = route_name(&section, matching.as_ref().zip(conditions.as_ref()), earlier);
@@ -186,7 +186,10 @@ fn reads(route: &Section<'_>, has_backends: bool) -> ReadConsistency {
     let reads = route.choice("reads", &choices, because).unwrap_or_default();
     if has_backends && reads.is_any() {
         route
-            .warn("reads", "`any` sends the reads of one key to several backends")
+            .warn(
+                "reads",
+                "`any` sends the reads of one key to several backends, and has no effect without `failover`",
+            )
             .accepted("`reads: primary`")
             .because("the backends in `backends` do not copy their values to each other")
             .remedy("take the line out, unless every backend can serve every read");

@@ -71,8 +71,9 @@ routes:
     # Or a list of up to 8 of them: the first one that the request has is its key. docs/guide/routing-keys.md has `any`, `join`,
     # `pattern` and `lower`. Required, unless the route has `answer` or names its `pool`.
     key: { path: key }
-    # A request without a key gets 400 (`refuse`), or goes to any healthy backend (`any`). Default refuse. If the key
-    # can come from a cookie, the default is any, because a client has no cookie before the first response sets it.
+    # A request without a key gets 400 (`refuse`), or goes to any healthy backend (`any`). With `reads`, only writes get
+    # 400. Default refuse. If the key can come from a cookie, the default is any, because a client has no cookie before
+    # the first response sets it; for backends without `failover` it is reads.
     without_key: refuse
     # How fresh responses to reads must be. `primary`: a response has every write that was acknowledged before the read.
     # This depends on clocks. `confirmed`: the same, also after a virtual machine has stood still together with its

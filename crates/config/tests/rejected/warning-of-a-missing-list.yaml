@@ -1,2 +1,2 @@
-backends: { file: tests/rejected/no-such-list.yaml }
+backends: { file: tests/rejected/no-such-list.yaml, failover: true }
 routes: [{ key: { target: true } }]

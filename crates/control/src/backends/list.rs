@@ -130,6 +130,10 @@ impl BackendList {
         self.own_zone = Some(zone);
     }
 
+    pub(super) fn set_ring(&mut self, ring: Option<ProxyRing>) {
+        self.ring = ring;
+    }
+
     /// Changes how long missing backends keep their keys, including those that are missing already.
     pub(super) fn set_hold_removed(&mut self, hold_removed: Duration) {
         self.hold_removed = hold_removed;
@@ -184,6 +188,18 @@ impl BackendList {
         }
         events.extend(self.expire(now));
         Ok(ListChanges { events, has_moved_partitions })
+    }
+
+    /// Removes all other backends at once, whatever `hold_removed` says.
+    pub(super) fn retain(&mut self, is_kept: impl Fn(&Backend) -> bool) -> Vec<BackendEvent> {
+        let removed = self.entries.iter().filter(|(_, entry)| !is_kept(&entry.backend));
+        let events = removed.map(|(id, _)| BackendEvent::Removed { id: id.clone() }).collect();
+        self.entries.retain(|_, entry| is_kept(&entry.backend));
+        events
+    }
+
+    pub(super) fn get(&self, id: &NodeId) -> Option<&Backend> {
+        self.entries.get(id).map(|entry| &entry.backend)
     }
 
     /// Removes the backends that have been missing for too long.

@@ -8,6 +8,9 @@
 //! |---|---|
 //! | `conflicts` | which entries of a reading are used if some are invalid or contradict each other |
 //! | `list` | which backends are in use: identity by name, delayed removal, the own zone, unusable lists |
+//! | `commits` | without failover: which list is in use, and which change waits for a commit |
+//! | `layout` | the part of a list that decides about owners, and how many keys a change of it moves |
+//! | `absent` | backends that keep their keys without an address |
 //! | [`names`] | the ids and zones that names from other systems become |
 //! | `pods` | the list for the endpoints of a Kubernetes Service |
 //! | `ring` | the names that another proxy's ring hashes for backends |
@@ -19,11 +22,14 @@
 //!
 //! *Invariants.* Health never changes who owns a key. An empty or failed reading changes nothing. Equal lists without
 //! unusable entries give equal maps in every proxy of a zone, whatever the earlier lists were, once missing backends have
-//! been removed.
+//! been removed. Without failover, equal commits give equal owners.
 
+mod absent;
 mod checks;
+mod commits;
 mod conflicts;
 mod fixed_partitions;
+mod layout;
 mod list;
 pub mod names;
 mod patience;
@@ -37,11 +43,13 @@ mod view;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use ringway_topology::{NodeId, Weight, ZoneName};
+use ringway_topology::{Health, NodeEntry, NodeId, Phase, StoreId, Weight, ZoneName};
 
 pub use checks::{CheckOrder, CheckRules, STOPPED_LABEL};
+pub use commits::{CommittedList, MISSING_FROM_LIST, OwnerChanges, PendingChange};
 pub use conflicts::{UnusableEntry, UsableList, resolve_conflicts};
 pub use fixed_partitions::PARTITIONS_LABEL;
+pub use layout::{Layout, Share};
 pub use list::{BACKENDS_MAX, HOLD_REMOVED_DEFAULT, ListProblem};
 pub use patience::{BackendLoad, CheckPatience};
 pub use plane::{BackendEvent, BackendPlane, BackendPlaneOptions, ZONE_OF_BACKENDS};
@@ -71,6 +79,22 @@ pub struct Backend {
     pub metadata: BTreeMap<String, String>,
 }
 
+impl Backend {
+    /// The backend's entry in a map.
+    fn node(&self, health: Health) -> NodeEntry {
+        NodeEntry {
+            id: self.id.clone(),
+            zone: self.zone.clone().unwrap_or_else(|| ZoneName::new(ZONE_OF_BACKENDS).expect("a valid name")),
+            weight: self.weight,
+            store: StoreId(0),
+            data: self.address,
+            peer: None,
+            phase: if self.drain { Phase::Leaving } else { Phase::Active },
+            health,
+        }
+    }
+}
+
 /// The result of reading a source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Observation {
@@ -97,6 +121,7 @@ pub struct UnresolvedBackend {
     pub id: NodeId,
     /// Why the last lookup of the host name failed.
     pub problem: String,
-    /// The last known address, which stays in use. `None`: the backend is left out.
+    /// The last known address, which stays in use. `None`: the backend is left out, or down in a pool without
+    /// failover.
     pub last_address: Option<IpAddr>,
 }

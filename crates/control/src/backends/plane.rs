@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringway_gossip::{State, Stats};
-use ringway_topology::{ClusterSettings, Health, Map, NodeEntry, NodeId, Phase, StoreId, ZoneName};
+use ringway_topology::{ClusterSettings, Health, Map, NodeEntry, NodeId, ZoneName};
 
 use super::checks::{CheckOrder, CheckRules, Checks};
-use super::list::{BackendEntry, BackendList, ListChanges};
+use super::commits::{Commits, CommittedList, OwnerChanges, PendingChange};
+use super::list::{BackendEntry, BackendList, ListChanges, ListProblem};
 use super::stand_ins::StandIns;
 use super::view::{BackendStatus, BackendsView};
 use super::{Backend, Observation, fixed_partitions, ring};
@@ -95,6 +96,8 @@ pub enum BackendEvent {
         /// The setting that configures the new source, such as `backends.list`.
         source: String,
     },
+    /// The list differs from the committed one in a new way.
+    ChangePending(PendingChange),
     /// The source says that a backend does not run. [`Self::Returned`] ends that.
     Stopped {
         /// The name of the backend.
@@ -128,6 +131,7 @@ impl BackendEvent {
             | Self::Up { id }
             | Self::Down { id, .. } => Some(id),
             Self::Ready | Self::Unreadable { .. } | Self::ReadAgain | Self::SourceReplaced { .. } => None,
+            Self::ChangePending(_) => None,
         }
     }
 }
@@ -138,15 +142,17 @@ impl BackendEvent {
 /// until they return `None`.
 #[derive(Debug)]
 pub struct BackendPlane {
+    /// The settings of the maps: the committed ones, if there are any.
     settings: Arc<ClusterSettings>,
     id: NodeId,
     admin: Option<SocketAddr>,
     version: String,
     source: String,
     is_fixed: bool,
-    zone: ZoneName,
     started_at: Duration,
 
+    owner_changes: OwnerChanges,
+    commits: Commits,
     list: BackendList,
     checks: Checks,
     placement_runner: PlacementRunner,
@@ -166,7 +172,7 @@ pub struct BackendPlane {
 }
 
 impl BackendPlane {
-    /// Creates a plane without backends.
+    /// Creates a plane without backends, whose owners change [at once](OwnerChanges::AtOnce).
     #[must_use]
     pub fn new(options: BackendPlaneOptions, now: Duration) -> Self {
         let settings = Arc::new(options.settings);
@@ -176,8 +182,9 @@ impl BackendPlane {
             version: options.version,
             source: options.source,
             is_fixed: options.is_fixed,
-            zone: ZoneName::new(ZONE_OF_BACKENDS).expect("a valid name"),
             started_at: now,
+            owner_changes: OwnerChanges::AtOnce,
+            commits: Commits::new(ClusterSettings::clone(&settings)),
             list: BackendList::new(settings.algorithm.ring(), options.hold_removed),
             checks: Checks::new(options.checks, options.seed),
             placement_runner: PlacementRunner::new(&settings),
@@ -200,13 +207,61 @@ impl BackendPlane {
         self.list.keep_only_zone(zone);
     }
 
+    /// Changes when a changed list changes the owners. If that begins to need a commit, the list in use counts as committed.
+    /// The source must report its list again afterwards.
+    pub fn set_owner_changes(&mut self, rule: OwnerChanges) {
+        let previous = std::mem::replace(&mut self.owner_changes, rule);
+        if rule == OwnerChanges::AtOnce {
+            self.commits.reset();
+        } else if previous == OwnerChanges::AtOnce && self.read_at.is_some() {
+            let in_use = self.list.entries().map(|entry| entry.backend.clone()).collect();
+            // An error leaves nothing committed, and the source's list is the first one then.
+            let _ = self.commits.follow(in_use, rule);
+        }
+    }
+
+    /// Begins with a list that was committed earlier. Call this before the first reading, and only if owners change by commits.
+    pub fn restore(&mut self, list: CommittedList, is_of_earlier_process: bool) {
+        self.commits.restore(list, is_of_earlier_process);
+        self.follow_settings();
+    }
+
+    /// The placement settings of the next map.
+    #[must_use]
+    pub fn settings(&self) -> &Arc<ClusterSettings> {
+        &self.settings
+    }
+
+    /// The list to remember. Store it before the next map is published.
+    #[must_use]
+    pub fn committed(&self) -> Option<&CommittedList> {
+        self.commits.committed()
+    }
+
+    /// What [`Self::committed`] is after [`Self::commit`]. `None` if the digest names neither the pending layout nor the
+    /// committed one.
+    #[must_use]
+    pub fn preview_commit(&self, digest: &str) -> Option<CommittedList> {
+        match self.commits.pending_layout(digest) {
+            Some(layout) => Some(self.commits.committed_with(layout.clone())),
+            None => self.committed().filter(|committed| committed.layout.digest() == digest).cloned(),
+        }
+    }
+
+    /// Gives the keys to the owners of the pending layout, if that has this digest.
+    pub fn commit(&mut self, now: Duration, digest: &str) {
+        let Some(layout) = self.commits.pending_layout(digest).cloned() else { return };
+        self.commits.commit(layout);
+        match self.use_committed_backends(now, Duration::ZERO) {
+            Ok(changes) => self.apply_list_changes(now, changes),
+            Err(problem) => self.handle_observation(now, Observation::Failed(problem)),
+        }
+    }
+
     /// Processes a reading of the source.
     pub fn handle_observation(&mut self, now: Duration, observation: Observation) {
         let result = match observation {
-            Observation::Backends(list) => {
-                let unread_for = self.unread_since.map_or(Duration::ZERO, |since| now.saturating_sub(since));
-                self.list.replace(now, list, unread_for).map_err(|problem| problem.to_string())
-            }
+            Observation::Backends(list) => self.follow_list(now, list),
             Observation::Failed(problem) => Err(problem),
         };
         match result {
@@ -314,6 +369,9 @@ impl BackendPlane {
             return None;
         }
         self.maps_published += 1;
+        if self.owner_changes != OwnerChanges::AtOnce {
+            return Some(Arc::new(self.map.clone()));
+        }
         let serves = |node: &NodeEntry| !node.health.is_down() && !self.checks.is_new(&node.id);
         Some(Arc::new(self.stand_ins.add_to(&self.map, &self.placement_runner, serves)))
     }
@@ -393,8 +451,61 @@ impl BackendPlane {
                 read_at: self.read_at,
                 backends: backends.collect(),
                 own_zone: self.list.own_zone_view(),
+                owner_changes: self.owner_changes,
+                pending: self.commits.pending().cloned(),
             }),
         }
+    }
+
+    /// Uses a list of the source, or the committed backends with that list's addresses.
+    fn follow_list(&mut self, now: Duration, list: Vec<Backend>) -> Result<ListChanges, String> {
+        let unread_for = self.unread_since.map_or(Duration::ZERO, |since| now.saturating_sub(since));
+        if self.owner_changes == OwnerChanges::AtOnce {
+            return self.use_backends(now, list, unread_for);
+        }
+        ListProblem::check(&list).map_err(|problem| problem.to_string())?;
+        let reported = self.commits.pending().cloned();
+        self.commits.follow(list, self.owner_changes)?;
+        if let Some(change) = self.commits.pending().filter(|change| reported.as_ref() != Some(change)) {
+            self.events.push_back(BackendEvent::ChangePending(change.clone()));
+        }
+        self.use_committed_backends(now, unread_for)
+    }
+
+    /// No other backend may own keys, whatever `hold_removed` says. A drained one owns none, and `misses` may still ask it.
+    fn use_committed_backends(&mut self, now: Duration, unread_for: Duration) -> Result<ListChanges, String> {
+        let backends = self.commits.backends(|id| self.list.get(id));
+        let committed: BTreeSet<&NodeId> = backends.iter().map(|backend| &backend.id).collect();
+        let holds_drained = self.owner_changes != OwnerChanges::ByCommit;
+        let removals = self.list.retain(|it| committed.contains(&it.id) || (holds_drained && it.drain));
+        let mut changes = self.use_backends(now, backends, unread_for)?;
+        changes.events.extend(removals);
+        Ok(changes)
+    }
+
+    fn use_backends(
+        &mut self,
+        now: Duration,
+        backends: Vec<Backend>,
+        unread_for: Duration,
+    ) -> Result<ListChanges, String> {
+        let has_new_settings = self.follow_settings();
+        let mut changes =
+            self.list.replace(now, backends, unread_for).map_err(|problem| problem.to_string())?;
+        changes.has_moved_partitions |= has_new_settings;
+        Ok(changes)
+    }
+
+    /// Takes over the settings of the committed layout. Returns whether they are new.
+    fn follow_settings(&mut self) -> bool {
+        if *self.settings == *self.commits.settings() {
+            return false;
+        }
+        self.settings = Arc::new(self.commits.settings().clone());
+        self.list.set_ring(self.settings.algorithm.ring());
+        self.placement_runner.set_settings(&self.settings);
+        self.stand_ins = StandIns::default();
+        true
     }
 
     /// When the next missing backend is removed. While the source fails, no backend is removed, because a failing
@@ -413,7 +524,8 @@ impl BackendPlane {
             return;
         }
         self.checks.set_backends(now, self.list.entries().map(|entry| &entry.backend));
-        let nodes: Vec<NodeEntry> = self.list.entries().map(|entry| self.node(&entry.backend)).collect();
+        let node = |entry: &BackendEntry| entry.backend.node(self.checks.health(&entry.backend.id));
+        let nodes: Vec<NodeEntry> = self.list.entries().map(node).collect();
         let used: BTreeSet<&NodeId> = self.map.nodes().iter().chain(&nodes).map(|node| &node.id).collect();
         let is_of_used = |event: &BackendEvent| event.backend().is_none_or(|id| used.contains(id));
         self.events.extend(changes.events.into_iter().filter(is_of_used));
@@ -428,22 +540,10 @@ impl BackendPlane {
         self.publish_if_changed(map.with_host_names(hosts).with_ring_names(ring_names));
     }
 
-    fn node(&self, backend: &Backend) -> NodeEntry {
-        NodeEntry {
-            id: backend.id.clone(),
-            zone: backend.zone.clone().unwrap_or_else(|| self.zone.clone()),
-            weight: backend.weight,
-            store: StoreId(0),
-            data: backend.address,
-            peer: None,
-            phase: if backend.drain { Phase::Leaving } else { Phase::Active },
-            health: self.checks.health(&backend.id),
-        }
-    }
-
     /// Publishes a map unless it equals the previous one.
     fn publish_if_changed(&mut self, map: Map) {
         let is_unchanged = map.digest() == self.map.digest()
+            && map.settings() == self.map.settings()
             && map.nodes() == self.map.nodes()
             && map.host_names() == self.map.host_names()
             && map.ring_names() == self.map.ring_names();

@@ -44,7 +44,7 @@ impl Backend {
 
     /// Whether no other backend may have the same address.
     pub(super) fn owns_address(&self) -> bool {
-        self.unusable_address().is_none()
+        self.unusable_address().is_none() && !self.is_absent()
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ringway_topology::{NodeId, ZoneName};
 
-use super::{RenamedBackend, UnresolvedBackend, UnusableEntry};
+use super::{OwnerChanges, PendingChange, RenamedBackend, UnresolvedBackend, UnusableEntry};
 
 /// The source of the list, and the status of each backend.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +29,10 @@ pub struct BackendsView {
     pub backends: Vec<BackendStatus>,
     /// `None` if the backends of all zones are meant to be in use.
     pub own_zone: Option<OwnZoneView>,
+    /// When a changed list changes the owners of keys.
+    pub owner_changes: OwnerChanges,
+    /// The change that waits for a commit.
+    pub pending: Option<PendingChange>,
 }
 
 /// The zones of a list from which a router uses only the backends of its own zone.

@@ -32,7 +32,9 @@ pub use fit::RequestMatch;
 pub(crate) use headers::remove_from_response;
 pub use headers::{HeaderChange, is_protected_header};
 pub use overlap::GuardOverlap;
-pub(crate) use paths::{has_parent_segment, has_several_readings, is_ambiguous, is_encoded, is_plain};
+pub(crate) use paths::{
+    has_parent_segment, has_several_readings, is_ambiguous, is_encoded, is_plain, with_resolved_dots,
+};
 pub use rate_limit::{RateLimit, RateLimitSubject};
 pub(crate) use readings::behind_rewrite;
 pub use rule_flaws::RuleFlaw;

@@ -100,6 +100,22 @@ pub(crate) fn has_parent_segment(part: &str) -> bool {
     has_two_dots(&part) && leniently_decoded(part.as_bytes()).split(is_separator).any(is_parent)
 }
 
+/// The paths that servers make of one with the segments `.` or `..`. Empty for any other path.
+pub(crate) fn with_resolved_dots(sent: &str) -> BTreeSet<String> {
+    if !has_leading_dot(&narrowed(sent)) {
+        return BTreeSet::new();
+    }
+    let resolved = paths(sent).into_iter().filter(|read| read.has_dots && !read.is_loose);
+    resolved.map(|read| read.path).collect()
+}
+
+/// Whether a segment begins with a dot once the path is decoded.
+fn has_leading_dot(path: &str) -> bool {
+    let mut last = 0;
+    leniently_decoded_bytes(path.as_bytes())
+        .any(|byte| is_separator(&std::mem::replace(&mut last, byte)) && byte == b'.')
+}
+
 /// Whether a text has `..` once it is decoded.
 fn has_two_dots(text: &str) -> bool {
     let mut last = 0;

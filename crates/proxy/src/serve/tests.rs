@@ -21,6 +21,7 @@ mod spans;
 mod sticky;
 mod tls;
 mod wire;
+mod without_failover;
 mod workers;
 
 use std::cell::Cell;

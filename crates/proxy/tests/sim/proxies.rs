@@ -211,6 +211,7 @@ impl Feed {
 fn routing_options(setup: &Setup, pools: [(&str, &Feed); 2], table: &TableSource) -> RoutingOptions {
     let mut options = RoutingOptions::default();
     options.headers.plain_backends = true;
+    options.failover = Some(true);
     options.hold.time = Duration::from_millis(HOLD_TIME);
     options.hold.limits.requests = setup.held_requests_max;
     options.outlier.ejection_max = Duration::from_millis(EJECTION_MAX);

@@ -16,6 +16,7 @@ use crate::exit::Failure;
 use crate::process::reload::ConfigFile;
 use crate::process::restart::channel::Inheritance;
 use crate::process::restart::predecessor;
+use crate::process::state::{self, ProxyIdentity};
 use crate::process::{self, Addresses};
 
 /// Runs a proxy until a signal ends it.
@@ -57,15 +58,21 @@ fn serve(
         }
     };
     let is_from_file = file.is_some();
+    let identity = match &file {
+        Some(file) => ProxyIdentity::File(&file.path),
+        None => ProxyIdentity::Listener(listen_address(args)),
+    };
+    let state = state::open(identity).map_err(Failure::bad_input)?;
+    let has_failover = config.proxy.routing.has_failover();
     let start = async {
-        let started = process::proxy::start(config, file, None, layer, inheritance).await;
+        let started = process::proxy::start(config, file, state, None, layer, inheritance).await;
         started.map_err(|error| if is_from_file { error } else { name_listen_option(error, args) })
     };
     let greet = |addresses: &Addresses| {
         // The proxy serves also if nobody can read the greeting.
         let greeting = match addresses.redis.values().flatten().next() {
             Some(url) => redis_greeting(url, &addresses.admin, args.to.len()),
-            None => greeting(addresses, args.to.len(), &args.key),
+            None => greeting(addresses, args.to.len(), &args.key, has_failover),
         };
         if !is_from_file && let Err(error) = print(&greeting) {
             tracing::warn!(%error, "standard output cannot be written");
@@ -75,7 +82,7 @@ fn serve(
 }
 
 /// The first lines that a proxy without a file prints: its addresses, and commands to try.
-fn greeting(addresses: &Addresses, servers: usize, key: &KeyPlace) -> String {
+fn greeting(addresses: &Addresses, servers: usize, key: &KeyPlace, has_failover: bool) -> String {
     let [url, admin] = [&addresses.url, &addresses.admin].map(|url| reached(url));
     let (kept, request) = match key {
         KeyPlace::Path => {
@@ -99,8 +106,12 @@ fn greeting(addresses: &Addresses, servers: usize, key: &KeyPlace) -> String {
         KeyPlace::Path => format!("  ringway explain --request {url}/users/7{admin_option}\n"),
         KeyPlace::Named(..) => String::new(),
     };
+    let choice = match has_failover {
+        true => "",
+        false => "While that backend is down, they wait, and then get 503. For caches, add --failover.\n",
+    };
     format!(
-        "The proxy is ready, in front of {servers}.\n{kept}\n\n  clients  {url}\n  web UI   {admin}\n\n\
+        "The proxy is ready, in front of {servers}.\n{kept}\n{choice}\n  clients  {url}\n  web UI   {admin}\n\n\
          Open the web UI in a browser to watch the backends. Send a request:\n\n  \
          curl {request}\n{explain}  ringway status{admin_option}\n\n\
          Ctrl-C ends the proxy. `ringway init services` writes a file for all other settings.\n"
@@ -185,12 +196,18 @@ fn config_for_command_line(args: &ProxyArgs) -> Result<ProxyConfig, Failure> {
         _ if (1..servers.len()).contains(&grpc_count) => Err(Failure::bad_input(
             "--to names gRPC backends and others; write grpc:// before all of them, or use a file with two pools",
         )),
-        0 => load_text(&config_text(&servers, &args.key, grpc_count > 0, listen, admin)),
+        0 => {
+            let routes = routes_text(&args.key, grpc_count > 0, args.failover);
+            load_text(&config_text(&servers, &routes, (grpc_count > 0, args.failover), listen, admin))
+        }
         count if count < servers.len() => Err(Failure::bad_input(
             "--to names servers of Redis and of HTTP; write redis:// before all of them, or use a file with two pools",
         )),
         _ if args.key != KeyPlace::Path => {
             Err(Failure::bad_input("--key is for HTTP; a command of Redis names its keys itself"))
+        }
+        _ if args.failover => {
+            Err(Failure::bad_input("--failover is for HTTP; each key of Redis is on one server"))
         }
         _ => {
             let list: String =
@@ -216,26 +233,48 @@ pub(crate) fn load_text(text: &str) -> Result<ProxyConfig, Failure> {
 /// there, and any status is an answer.
 const CHECK: &str = "{ path: /, method: OPTIONS, statuses: [100-599], timeout: 2s }";
 
+/// The services that probes and tools call without a key.
+const GRPC_TOOL_PATHS: &str = "[/grpc.health.v1.Health/**, /grpc.reflection.v1.ServerReflection/**, /grpc.reflection.v1alpha.ServerReflection/**]";
+
+/// The lines of `routes:`.
+fn routes_text(key: &KeyPlace, is_grpc: bool, has_failover: bool) -> String {
+    // Every JSON string is a valid YAML string.
+    let quoted = |text: &str| serde_json::Value::from(text).to_string();
+    let without_key = if has_failover { "any" } else { "reads" };
+    let mut routes = String::new();
+    let route = match key {
+        // The path is the method, whose calls would all go to one server. The operator has named no key, so no call needs one.
+        KeyPlace::Path if is_grpc => "key: { header: x-key }, without_key: any".to_owned(),
+        KeyPlace::Path => {
+            format!("match: {{ path: \"/{{path...}}\" }}, key: {{ path: path }}, without_key: {without_key}")
+        }
+        KeyPlace::Named("sticky_cookie", name) => format!("key: {{ sticky_cookie: {} }}", quoted(name)),
+        KeyPlace::Named(place, name) => {
+            let key = format!("key: {{ {place}: {} }}", quoted(name));
+            if is_grpc && !has_failover {
+                routes = format!(
+                    "  - {{ name: tools, match: {{ path: {GRPC_TOOL_PATHS} }}, {key}, without_key: any }}\n"
+                );
+            }
+            format!("{key}, without_key: {without_key}")
+        }
+    };
+    routes + &format!("  - {{ name: all, {route} }}\n")
+}
+
 fn config_text(
     servers: &[BackendAddress],
-    key: &KeyPlace,
-    is_grpc: bool,
+    routes: &str,
+    (is_grpc, has_failover): (bool, bool),
     listen: SocketAddr,
     admin: SocketAddr,
 ) -> String {
-    // Every JSON string is a valid YAML string.
-    let quoted = |text: &str| serde_json::Value::from(text).to_string();
     let list = servers.iter().map(|server| format!("    {}: \"{server}\"\n", name_of(server)));
-    let route = match key {
-        // The path is the method, whose calls would all go to one server.
-        KeyPlace::Path if is_grpc => "key: { header: x-key }, without_key: any".to_owned(),
-        KeyPlace::Path => "match: { path: \"/{path...}\" }, key: { path: path }, without_key: any".to_owned(),
-        KeyPlace::Named("sticky_cookie", name) => format!("key: {{ sticky_cookie: {} }}", quoted(name)),
-        KeyPlace::Named(place, name) => format!("key: {{ {place}: {} }}, without_key: any", quoted(name)),
-    };
+    // A sticky cookie implies failover, so `false` is never written.
+    let failover = if has_failover { "  failover: true\n" } else { "" };
     let (protocol, check) = if is_grpc { ("http2", "{ check: tcp }") } else { ("http1", CHECK) };
     format!(
-        "upstream: {{ protocol: {protocol} }}\nbackends:\n  health: {check}\n  list:\n{}routes:\n  - {{ name: all, {route} }}\nlisten: {{ data: \"{listen}\", admin: \"{admin}\" }}\n",
+        "upstream: {{ protocol: {protocol} }}\nbackends:\n{failover}  health: {check}\n  list:\n{}routes:\n{routes}listen: {{ data: \"{listen}\", admin: \"{admin}\" }}\n",
         list.collect::<String>()
     )
 }
@@ -256,7 +295,8 @@ mod tests {
     fn parse_command_line(servers: &[&str], key: &str) -> Result<ProxyConfig, Failure> {
         let servers: Vec<BackendAddress> = servers.iter().map(|server| server.parse().unwrap()).collect();
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
-        load_text(&config_text(&servers, &key.parse().unwrap(), false, any, any))
+        let routes = routes_text(&key.parse().unwrap(), false, false);
+        load_text(&config_text(&servers, &routes, (false, false), any, any))
     }
 
     #[test]

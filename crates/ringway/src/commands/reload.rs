@@ -30,8 +30,9 @@ fn render(view: &ReloadView) -> String {
     for warning in &view.warnings {
         let _ = writeln!(out, "{warning}");
     }
+    let state = if view.needs_commit { "changed" } else { "active" };
     for change in &view.changed {
-        let _ = writeln!(out, "active: {change}");
+        let _ = writeln!(out, "{state}: {change}");
     }
     for setting in &view.needs_restart {
         let _ = writeln!(out, "needs a restart: {setting}");

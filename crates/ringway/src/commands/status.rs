@@ -198,8 +198,8 @@ async fn fetch_status(url: &str, is_waiting: bool) -> Result<Status, Failure> {
 impl Status {
     /// Whether a pool changes its layout by commits, which any proxy can make.
     fn has_commits(&self) -> bool {
-        self.pools.iter().any(|pool| !pool.protocol.fails_over)
-            || self.cluster.as_ref().is_some_and(|cluster| !cluster.members.protocol().fails_over)
+        self.pools.iter().any(|pool| pool.protocol.supervises_backends())
+            || self.cluster.as_ref().is_some_and(|cluster| cluster.members.protocol().supervises_backends())
     }
 
     fn has_unchecked_servers(&self) -> bool {

@@ -307,8 +307,15 @@ async fn start_proxy(
 ) -> anyhow::Result<RunningProxy> {
     let data = free_address(args.listen, settings::PROXY_DATA);
     let admin = free_address(args.admin_listen, settings::PROXY_ADMIN);
-    process::proxy::start(settings::proxy(directory, data, admin, seeds)?, None, Some(handle), None, None)
-        .await
+    process::proxy::start(
+        settings::proxy(directory, data, admin, seeds)?,
+        None,
+        Default::default(),
+        Some(handle),
+        None,
+        None,
+    )
+    .await
 }
 
 fn free_address(requested: Option<SocketAddr>, default_address: SocketAddr) -> SocketAddr {

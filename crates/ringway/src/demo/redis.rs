@@ -77,7 +77,7 @@ pub(crate) async fn run(args: &DemoArgs) -> Result<ExitCode, Failure> {
     let (is_listening, listens) = oneshot::channel();
     let start = async {
         listens.await??;
-        let proxy = process::proxy::start(config, None, Some(handle), None, None).await?;
+        let proxy = process::proxy::start(config, None, Default::default(), Some(handle), None, None).await?;
         let address = url(&proxy.addresses()).trim_start_matches("redis://").to_owned();
         let stored = timeout(START_TIME_MAX, store_dataset(&address));
         stored.await.context("the servers do not take the data")??;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringway_admin::events::EventLog;
-use ringway_backends::{Backends, BackendsOptions, BackendsReloader, CheckConnector, ListContext};
+use ringway_backends::{Backends, BackendsOptions, BackendsReloader, CheckConnector, ListContext, StateFile};
 use ringway_config::{BackendSettings, GossipSettings, ListenAddresses};
 use ringway_control::backends::{BackendPlane, BackendPlaneOptions};
 use ringway_control::{ClusterView, Readiness};
@@ -81,13 +81,14 @@ impl FollowedCluster {
         backends: BackendSettings,
         connector: CheckConnector,
         group: Option<&Member>,
+        state: StateFile,
     ) -> anyhow::Result<Self> {
         let seed =
             getrandom::u64().map_err(|error| anyhow::anyhow!("no randomness for health checks: {error}"))?;
         let RouterIdentity { id, admin } = me;
         let (admin, version) = (Some(admin), VERSION.to_owned());
         let options = BackendsOptions { settings, id, admin, version, backends, connector, seed };
-        let context = ListContext { filter: None, group: group.map(Member::views) };
+        let context = ListContext { group: group.map(Member::views), state, ..ListContext::default() };
         Ok(Self::Listed(
             Backends::start_with("backends".to_owned(), options, context),
             group.map(Member::handle),

@@ -23,6 +23,7 @@ mod renewal;
 pub(crate) mod restart;
 pub(crate) mod service_manager;
 mod span_exporter;
+pub(crate) mod state;
 mod store;
 pub(crate) mod tables;
 

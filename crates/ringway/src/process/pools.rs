@@ -2,7 +2,7 @@
 //!
 //! A pool whose servers stand in the configuration file with their IP addresses falls *asleep* when it gets no requests:
 //! it then has no map and no health checks. So hundreds of idle pools cost next to nothing. A pool is awake after the start,
-//! after a change of its settings, and while a server is down, so that no fault goes unseen. Other pools are always awake
+//! after a change of its settings, and while a server is down or a change waits for a commit. Other pools are always awake
 //! ([`PoolSettings::may_sleep`]), because a list that cannot be read at the first request would fail that request.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,10 +14,10 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use ringway_admin::api::PoolView;
 use ringway_admin::events::EventLog;
-use ringway_admin::{PoolSet, PoolSettingsView, PoolState};
+use ringway_admin::{ListProtocol, PoolSet, PoolSettingsView, PoolState};
 use ringway_backends::{
     BackendSettings, BackendStatus, Backends, BackendsOptions, CheckConnector, GroupViews, ListContext,
-    Source,
+    PendingChange, Source, StateFile,
 };
 use ringway_config::PoolSettings;
 use ringway_control::ClusterView;
@@ -59,14 +59,23 @@ pub(super) struct PoolContext {
     pub(super) redis: RedisPools,
     /// The process's member in a group of companions.
     pub(super) group: Option<(GroupViews, MemberHandle)>,
+    pub(super) state: StateFile,
 }
 
 impl PoolContext {
-    fn protocol(&self, pool: &str) -> Arc<dyn PoolProtocol> {
+    /// The protocol of a pool that has no list at present.
+    fn protocol(&self, pool: &str, settings: Option<&PoolSettings>) -> Arc<dyn PoolProtocol> {
         match self.redis.get(pool) {
             Some(service) => Arc::new(service.clone()),
-            None => Arc::new(HttpPool),
+            None => Arc::new(HttpPool { has_failover: settings.is_some_and(|it| it.failover == Some(true)) }),
         }
+    }
+
+    /// The map of a sleeping pool. Keys already belong to the partitions that they will have when the pool is awake.
+    fn map_without_servers(&self, pool: &str, settings: &PoolSettings) -> Map {
+        let committed = self.state.list(&section(pool)).filter(|_| settings.failover == Some(false));
+        let placement = committed.map_or_else(|| settings.cluster.clone(), |list| list.layout.settings);
+        Map::without_table(Arc::new(placement))
     }
 }
 
@@ -114,6 +123,7 @@ struct PoolChange {
 /// The servers of a pool that is not asleep.
 struct AwakePool {
     backends: Backends,
+    protocol: Arc<dyn PoolProtocol>,
     state: Arc<PoolState>,
 }
 
@@ -157,6 +167,12 @@ impl Pools {
 
     pub(super) fn is_asleep(&self, name: &str) -> bool {
         self.running().get(name).is_some_and(|pool| pool.is_asleep.load(Ordering::Relaxed))
+    }
+
+    /// The change that waits for a commit in each pool of HTTP backends.
+    pub(super) fn pending_changes(&self) -> Vec<(String, PendingChange)> {
+        let pending = |list: ObservedList| Some((list.pool?, list.view.backends.as_ref()?.pending.clone()?));
+        self.lists().into_iter().filter_map(pending).collect()
     }
 
     /// The pools of Redis servers.
@@ -237,7 +253,10 @@ impl PoolSet for Pools {
     }
 
     fn protocol(&self, name: &str) -> Option<Arc<dyn PoolProtocol>> {
-        self.running().contains_key(name).then(|| self.context.protocol(name))
+        let running = self.running();
+        let pool = running.get(name)?;
+        let of_list = pool.awake.borrow().as_ref().map(|awake| Arc::clone(&awake.protocol));
+        Some(of_list.unwrap_or_else(|| self.context.protocol(name, pool.settings.as_ref())))
     }
 
     fn state<'s>(&'s self, name: &'s str) -> BoxFuture<'s, Option<Arc<PoolState>>> {
@@ -270,7 +289,8 @@ impl PoolSet for Pools {
                 let settings = pool.settings.as_ref()?;
                 let source = &settings.backends.source;
                 let servers = if let Source::List(list) = source { Some(list.len()) } else { None };
-                let idle = PoolView::idle(name.clone(), servers, &*self.context.protocol(name));
+                let idle =
+                    PoolView::idle(name.clone(), servers, &*self.context.protocol(name, Some(settings)));
                 let is_asleep = pool.is_asleep.load(Ordering::Relaxed);
                 let without_map =
                     if is_asleep { idle } else { idle.unread(&source.setting_in(&section(name))) };
@@ -315,7 +335,7 @@ fn section(name: &str) -> String {
 }
 
 fn start(name: &str, settings: &PoolSettings, context: &Arc<PoolContext>) -> RunningPool {
-    let snapshot = SnapshotCell::new(map_without_servers(settings));
+    let snapshot = SnapshotCell::new(context.map_without_servers(name, settings));
     let (maps, changed) = watch::channel(0);
     let map = snapshot.clone();
     let ready = Arc::new(move || !map.load().nodes().is_empty());
@@ -340,6 +360,7 @@ fn start(name: &str, settings: &PoolSettings, context: &Arc<PoolContext>) -> Run
         maps,
         awake: awake_sender,
         changes: change_receiver,
+        has_run_before: false,
     };
     let task: JoinHandle<()> = tokio::spawn(follower.run());
     RunningPool { settings: None, source, changes, awake, is_asleep, snapshot, task: task.abort_handle() }
@@ -347,11 +368,6 @@ fn start(name: &str, settings: &PoolSettings, context: &Arc<PoolContext>) -> Run
 
 fn shown_settings(settings: &PoolSettings) -> PoolSettingsView {
     PoolSettingsView { failures: settings.failures, has_health_checks: settings.backends.health.is_some() }
-}
-
-/// The map of a sleeping pool. Keys already belong to the partitions that they will have when the pool is awake.
-fn map_without_servers(settings: &PoolSettings) -> Map {
-    Map::without_table(Arc::new(settings.cluster.clone()))
 }
 
 /// The task of a pool.
@@ -368,6 +384,8 @@ struct PoolFollower {
     maps: watch::Sender<u64>,
     awake: watch::Sender<Option<Arc<AwakePool>>>,
     changes: mpsc::UnboundedReceiver<PoolChange>,
+    /// [`ListContext::has_run_before`].
+    has_run_before: bool,
 }
 
 impl PoolFollower {
@@ -385,6 +403,7 @@ impl PoolFollower {
                     continue;
                 }
             };
+            self.has_run_before = true;
             unanswered = self.follow(&pool, unanswered).await;
             self.is_asleep.store(unanswered.is_none(), Ordering::Relaxed);
             self.awake.send_replace(None);
@@ -396,12 +415,12 @@ impl PoolFollower {
 
     /// Returns the channel for the reply, if new settings have woken the pool.
     async fn sleep(&mut self) -> Option<ReplySender> {
-        self.publish(Arc::new(map_without_servers(&self.settings)));
+        self.publish_without_servers();
         tokio::select! {
             () = self.source.map_wanted() => None,
             Some(PoolChange { settings, reply }) = self.changes.recv() => {
                 self.accept(settings);
-                self.publish(Arc::new(map_without_servers(&self.settings)));
+                self.publish_without_servers();
                 Some(reply)
             }
         }
@@ -409,7 +428,7 @@ impl PoolFollower {
 
     fn wake(&self) -> anyhow::Result<AwakePool> {
         let seed = getrandom::u64().map_err(|error| anyhow::anyhow!("no random bytes: {error}"))?;
-        let PoolContext { id, admin, zone, events, data_plane, redis, group } = &*self.context;
+        let PoolContext { id, admin, zone, events, data_plane, redis, group, state } = &*self.context;
         let redis = redis.get(&self.name).cloned();
         let options = BackendsOptions {
             settings: self.settings.cluster.clone(),
@@ -422,20 +441,26 @@ impl PoolFollower {
         };
         let span = tracing::info_span!("pool", name = self.name);
         let (group, orders) = group.clone().unzip();
-        let context = ListContext { filter: redis.as_ref().map(Service::list_filter), group };
+        let filter = redis.as_ref().map(Service::list_filter);
+        let context =
+            ListContext { filter, group, state: state.clone(), has_run_before: self.has_run_before };
         let own_zone = if self.settings.has_own_zone { zone.clone() } else { None };
         let backends =
             span.in_scope(|| Backends::start_in_zone(section(&self.name), options, context, own_zone));
         let sources = ClusterSources::of_backends(&backends, orders, events.of_pool(&self.name));
+        let protocol: Arc<dyn PoolProtocol> = match redis {
+            Some(service) => Arc::new(service),
+            None => Arc::new(ListProtocol::new(&backends, self.settings.cluster.name.clone())),
+        };
         let state = PoolState::new(
             (id.to_string(), self.name.clone()),
             sources,
             self.source.clone(),
             Arc::clone(data_plane),
             self.shown_settings.subscribe(),
-            self.context.protocol(&self.name),
+            Arc::clone(&protocol),
         );
-        Ok(AwakePool { backends, state: Arc::new(state) })
+        Ok(AwakePool { backends, protocol, state: Arc::new(state) })
     }
 
     /// Publishes the pool's maps, and applies changed settings. Returns `None` when the pool is idle. If the placement has
@@ -483,7 +508,7 @@ impl PoolFollower {
                     if pool.backends.readiness().borrow().is_ready() {
                         self.publish(pool.backends.snapshot().load());
                     } else if matches!(self.settings.backends.source, Source::Kubernetes(_)) {
-                        self.publish(Arc::new(map_without_servers(&self.settings)));
+                        self.publish_without_servers();
                     }
                     pool.state.forget_checks();
                     let _ = reply.send(result.map_err(|problem| self.with_consequence(&problem)));
@@ -491,7 +516,8 @@ impl PoolFollower {
                 _ = idle_checks.tick() => {
                     let unused_for = self.source.unused_for().min(changed_at.elapsed());
                     let is_well = self.snapshot.load().nodes().iter().all(|node| node.health == Health::Alive);
-                    if self.settings.may_sleep && unused_for > IDLE_TIME && is_well {
+                    let has_pending_change = views.borrow().backends.iter().any(|list| list.pending.is_some());
+                    if self.settings.may_sleep && unused_for > IDLE_TIME && is_well && !has_pending_change {
                         return None;
                     }
                 }
@@ -514,6 +540,10 @@ impl PoolFollower {
             false => "its last list stays in use",
         };
         format!("{problem}; {consequence}")
+    }
+
+    fn publish_without_servers(&self) {
+        self.publish(Arc::new(self.context.map_without_servers(&self.name, &self.settings)));
     }
 
     fn publish(&self, map: Arc<Map>) {
@@ -556,6 +586,7 @@ mod tests {
             data_plane: Arc::default(),
             redis: RedisPools::default(),
             group: None,
+            state: StateFile::default(),
         });
         pools.options(&config.pools);
         first_lists_read(pools.set(config.pools)).await;

@@ -8,7 +8,8 @@ use anyhow::Context;
 use ringway_admin::api::OldProcessView;
 use ringway_admin::demo::DemoHandle;
 use ringway_admin::events::EventLog;
-use ringway_admin::{Admin, AdminSources, PoolSet as _};
+use ringway_admin::{Admin, AdminSources, ListProtocol, PoolSet as _};
+use ringway_backends::StateFile;
 use ringway_config::{GroupSettings, ProxyConfig};
 use ringway_control::{Readiness, servers};
 use ringway_member::clock::wall_generation;
@@ -62,6 +63,7 @@ pub(crate) struct RunningProxy {
     redis: RedisPools,
     admin: Admin,
     pools: Arc<Pools>,
+    state: StateFile,
     spans: Arc<SpanExporter>,
     pub(super) restarts: RestartStatus,
 }
@@ -75,6 +77,7 @@ pub(crate) struct RunningProxy {
 pub(crate) async fn start(
     config: ProxyConfig,
     file: Option<ConfigFile>,
+    state: StateFile,
     demo: Option<DemoHandle>,
     layer: Option<LayerFactory>,
     mut inheritance: Option<Inheritance>,
@@ -96,6 +99,13 @@ pub(crate) async fn start(
         tracing,
     } = config;
     let id = router.id.or_else(|| inheritance.as_ref()?.id.parse().ok()).map_or_else(random_router_id, Ok)?;
+    if let Some(old) = &inheritance {
+        // This process may yet fail, and the old one then goes on with its own state.
+        state.set_suspended(true);
+        if let Some(text) = &old.state {
+            state.inherit(text).map_err(anyhow::Error::msg).context("the state of the old process")?;
+        }
+    }
     let admin = Admin::bind(listen.admin, &admin).await?;
     // Before it joins the cluster, which would otherwise remember a member that never served a request.
     proxy.edge.listen = listen.data;
@@ -117,6 +127,7 @@ pub(crate) async fn start(
         (proxy.routing.upstream.tls.clone(), proxy.routing.upstream.protocol),
     );
     let placement = settings.algorithm;
+    let placement_name = settings.name.clone();
     let group = match group_settings.clone() {
         Some(GroupSettings { gossip, listen }) => {
             let member = start_router(servers::group_settings(), &me, (listen, advertise.clone()), gossip);
@@ -127,7 +138,9 @@ pub(crate) async fn start(
     let (cluster, hints) = match backends {
         // Ordinary servers send no claim hints.
         Some(backends) => {
-            (FollowedCluster::list(settings, me, backends, checks, group.as_ref())?, ClaimHints::default())
+            let cluster =
+                FollowedCluster::list(settings, me, backends, checks, group.as_ref(), state.clone())?;
+            (cluster, ClaimHints::default())
         }
         None if has_pools_only => (FollowedCluster::pools_only(settings, me), ClaimHints::default()),
         None => FollowedCluster::join(settings, me, listen, advertise, gossip).await?,
@@ -152,8 +165,10 @@ pub(crate) async fn start(
         data_plane: Arc::clone(&data_plane),
         redis: redis.clone(),
         group: group.as_ref().map(|member| (member.views(), member.handle())),
+        state: state.clone(),
     }));
-    let followed_tables = Arc::new(Tables::new(table_context(&followed_pools, events.events.clone())));
+    let followed_tables =
+        Arc::new(Tables::new(table_context(&followed_pools, events.events.clone()), state.clone()));
     followed_tables.observe(&metrics)?;
     let pool_names = names_for_http(&pools);
     proxy.routing.pools = followed_pools.options(&pools);
@@ -201,6 +216,8 @@ pub(crate) async fn start(
             return Err(error);
         }
     };
+    state.save().await;
+    tokio::spawn(super::state::keep_saved(state.clone(), Arc::downgrade(&followed_tables)));
     redis.set_addresses(&proxy);
     let reloader = proxy.reloader();
     let certificates = Certificates::follow(proxy.tls_renewer(), &metrics)?;
@@ -210,6 +227,9 @@ pub(crate) async fn start(
     let routing = reloader.clone();
     let routing = Arc::new(move || routing.routing());
     let mut sources = AdminSources::new(id.to_string(), events, routing);
+    if let Some(backends) = cluster.listed() {
+        sources.protocol = Arc::new(ListProtocol::new(backends, placement_name));
+    }
     sources.ramp = Some(reloader.ramp());
     sources.listeners = proxy.addrs().to_vec();
     sources.health_path = health_path;
@@ -233,7 +253,9 @@ pub(crate) async fn start(
     certificates.show_in(&mut sources);
     passwords.show_in(&mut sources);
     let exporter = Arc::clone(&spans);
-    sources.tracing_finding = Arc::new(move || exporter.finding());
+    let saved = state.clone();
+    sources.process_findings =
+        Arc::new(move || exporter.finding().into_iter().chain(super::state::finding(&saved)).collect());
     sources.hosts = admin_hosts;
     (sources.pools, sources.has_pools_only) = (Some(followed_pools.clone() as _), has_pools_only);
     sources.tables = followed_tables.clone();
@@ -254,6 +276,7 @@ pub(crate) async fn start(
         redis,
         admin,
         pools: followed_pools,
+        state,
         spans,
         restarts,
     })
@@ -319,17 +342,21 @@ impl RunningProxy {
         self.members().next().map(|_| self.id.clone())
     }
 
+    /// What a successor takes over. Lists take no commit from now on, until [`Self::resume`].
     pub(super) async fn inheritance(&self) -> anyhow::Result<Inheritance> {
         let tables = Arc::clone(&self.tables);
         let directories = tokio::task::spawn_blocking(move || tables.directory_rows()).await?;
         let baseline = Baseline::of(&self.cluster, &self.pools, &self.tables);
         let mut old_processes = self.restarts.old_processes.views();
         old_processes.push(self.as_old_process());
+        self.tables.record_rows();
+        self.state.set_suspended(true);
         Ok(Inheritance {
             id: self.id.clone(),
             baseline: baseline.without_keyless_pools(&self.proxy.reloader().routing()),
             directories,
             old_processes,
+            state: Some(self.state.export()),
         })
     }
 
@@ -345,6 +372,11 @@ impl RunningProxy {
         }
     }
 
+    /// Takes the state file back from a successor that has failed.
+    pub(super) fn resume(&self) {
+        self.state.set_suspended(false);
+    }
+
     /// Leaves admin requests and gossip to a successor with this [`Self::member_id`].
     pub(super) async fn hand_over(&self, successor: Option<&str>) {
         self.admin.stop_accepting();
@@ -356,9 +388,11 @@ impl RunningProxy {
         }
     }
 
-    /// Bounds the old processes and begins to gossip, after the predecessor's [`Self::hand_over`].
+    /// Bounds the old processes, writes the state file and begins to gossip, after the predecessor's [`Self::hand_over`].
     pub(super) async fn take_over(&self) {
         self.restarts.old_processes.stop_oldest();
+        self.state.set_suspended(false);
+        self.state.save().await;
         for member in self.members() {
             member.take_over().await;
         }
@@ -436,6 +470,8 @@ impl RunningProcess for RunningProxy {
         };
         let admin = tokio::time::timeout(self.drain_time.max(ADMIN_DRAIN_TIME_MIN), admin);
         let _ = tokio::join!(admin, self.proxy.shutdown_or(time_max, cut_off));
+        self.tables.record_rows();
+        self.state.save().await;
         self.tables.stop().await;
         self.cluster.leave().await;
         if let Some(group) = self.group {

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ringway_admin::ConfigReloader;
 use ringway_admin::api::ReloadView;
+use ringway_admin::{ConfigReloader, ListProtocol};
 use ringway_backends::{BackendSettings, BackendsReloader};
 use ringway_config::{
     Config, FileSettings, GroupSettings, LoadedConfig, PoolSettings, Problem, Problems, ProxyConfig, Severity,
@@ -258,8 +258,21 @@ impl Reloader {
         let of_pools: Vec<_> =
             replies.into_iter().filter_map(pool_warning).filter(|it| !warnings.contains(it)).collect();
         warnings.extend(of_pools);
+        let pending = self.pending_changes();
+        let needs_commit = !pending.is_empty();
+        warnings.extend(pending);
         *current = settings.with_sections_of(current, is_deferred);
-        Ok(ReloadView { changed, needs_restart, warnings })
+        Ok(ReloadView { changed, needs_restart, warnings, needs_commit })
+    }
+
+    /// A warning for each list of HTTP backends that is not in use before a commit.
+    fn pending_changes(&self) -> Vec<String> {
+        let of_backends = self.parts.backends.as_ref().and_then(BackendsReloader::pending_change);
+        let of_backends = of_backends.map(|change| ("backends".to_owned(), change));
+        let of_pools = self.parts.pools.pending_changes().into_iter();
+        let of_pools = of_pools.map(|(name, change)| (format!("pools.{name}"), change));
+        let warning = |(section, change)| format!("{section}: {}", ListProtocol::finding(&change));
+        of_backends.into_iter().chain(of_pools).map(warning).collect()
     }
 
     /// Whether the file turns TLS off for a source that may give no list. The former backends would then stay in use.
@@ -326,7 +339,7 @@ impl ConfigReloader for Reloader {
             refusal.problems
         });
         match &outcome {
-            Ok(ReloadView { changed, needs_restart, warnings }) => {
+            Ok(ReloadView { changed, needs_restart, warnings, .. }) => {
                 let passed = passed_guards(&self.parts.proxy.routing());
                 *self.passed_guards() = passed;
                 for warning in warnings {

@@ -101,6 +101,7 @@ impl Pool {
             interim: None,
             stand_in: None,
             reach,
+            is_primary_only: false,
             loads: self,
             now: Duration::ZERO,
         }

@@ -5,7 +5,7 @@ use ringway_topology::map::ClaimTable;
 use ringway_topology::{ClusterSettings, PartitionCount, StoreId, Weight};
 
 use super::AffinityCause::{Busy, Room, Spread, StickyCookie, StickyCookieOfSilentPage};
-use super::PoolKind::{Backends, BackendsWithValues, ClaimedNodes, DerivedNodes};
+use super::PoolKind::{Backends, BackendsWithValues, BackendsWithoutFailover, ClaimedNodes, DerivedNodes};
 use super::*;
 
 const BACKENDS: usize = 4;
@@ -77,8 +77,24 @@ fn storage_node_gets_only_its_own_partitions_and_a_replica_only_any_reads() {
                 assert_eq!(node, owners_of(chooser)[0])
             }
             ClaimedNodes | DerivedNodes => assert!(owners_of(chooser).contains(&node)),
-            Backends | BackendsWithValues => assert!(chooser.health.admits(chooser.map, node)),
+            BackendsWithoutFailover | Backends | BackendsWithValues => {
+                assert!(chooser.health.admits(chooser.map, node))
+            }
         }
+    });
+}
+
+#[test]
+fn without_failover_a_key_goes_to_its_primary_or_nowhere() {
+    for_each_choice(|chooser| {
+        if chooser.kind != BackendsWithoutFailover || chooser.request.is_keyless {
+            return;
+        }
+        let primary = owners_of(chooser)[0];
+        let is_available = chooser.health.admits(chooser.map, primary);
+        assert_eq!(chooser.choose().node(), is_available.then_some(primary));
+        assert!(chooser.order().servers().all(|candidate| candidate.node == primary));
+        assert!(!chooser.has_alternative(0));
     });
 }
 
@@ -119,7 +135,8 @@ fn ejected_backend_keeps_its_sessions_and_rooms_unless_it_hangs() {
 fn for_each_choice(check: impl Fn(&Chooser<'_, States>)) {
     for seed in 0..10_000 {
         let rng = &mut Rng::new(seed);
-        let kind = one_of(rng, [Backends, BackendsWithValues, DerivedNodes, ClaimedNodes]);
+        let kind =
+            one_of(rng, [BackendsWithoutFailover, Backends, BackendsWithValues, DerivedNodes, ClaimedNodes]);
         let healths = [Health::Alive, Health::Alive, Health::Suspect, Health::Dead, Health::Left];
         let map = map(kind, std::array::from_fn(|_| one_of(rng, healths)));
         let open = std::array::from_fn(|_| rng.below(3) as u32);
@@ -134,7 +151,7 @@ fn for_each_choice(check: impl Fn(&Chooser<'_, States>)) {
         chooser.interim = sometimes(rng);
         chooser.affinity = sometimes(rng).map(|backend| Affinity { backend, cause });
         chooser.coin = rng.below(u64::MAX);
-        if matches!(kind, Backends | BackendsWithValues) {
+        if matches!(kind, BackendsWithoutFailover | Backends | BackendsWithValues) {
             chooser.failed.backends = failed.as_slice();
         } else {
             chooser.failed.newer_owners = newer_primary.as_ref().map(std::slice::from_ref);

@@ -143,3 +143,19 @@ fn node_that_looks_dead_is_responding_for_a_second_after_a_response() {
     health.record_try_though_dead(SECOND, false);
     assert_eq!(health, BackendHealth::default());
 }
+
+#[test]
+fn requests_of_one_outage_share_the_time_to_wait() {
+    let mut health = BackendHealth::default();
+    let patience = [10, 11, 12, 13, 14].map(|now| health.await_return(now * SECOND, 2 * SECOND).as_secs());
+    assert_eq!(patience, [2, 1, 0, 0, 0]);
+}
+
+#[test]
+fn success_or_a_time_without_requests_ends_an_outage() {
+    let mut health = BackendHealth::default();
+    health.await_return(10 * SECOND, 2 * SECOND);
+    health.record_success();
+    assert_eq!(health.await_return(11 * SECOND, 2 * SECOND), 2 * SECOND);
+    assert_eq!(health.await_return(20 * SECOND, 2 * SECOND), 2 * SECOND);
+}

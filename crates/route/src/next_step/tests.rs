@@ -32,6 +32,7 @@ pub(crate) const POST: RetryFacts = RetryFacts {
     is_at_session: false,
     has_reached_backend: false,
     may_await_redial: false,
+    may_await_owner: false,
     other_pool: None,
     has_directory: false,
     has_writer_closed: false,
@@ -60,6 +61,8 @@ fn all_facts() -> impl Iterator<Item = RetryFacts> {
         let (plain, claimed) = digits.pick(&[(true, false), (false, false), (false, true)]);
         let (retries, retries_max) = digits.pick(&[(0, 0), (0, 1), (1, 1)]);
         let (is_connection_fault, resends) = digits.pick(&[(false, 0), (true, 0), (true, 3)]);
+        let (may_await_redial, may_await_owner) =
+            digits.pick(&[(false, false), (true, false), (false, true)]);
         let facts = RetryFacts {
             pool: VerdictContext {
                 safe,
@@ -81,7 +84,8 @@ fn all_facts() -> impl Iterator<Item = RetryFacts> {
             reach: digits.pick(&[Reach::AllServers, Reach::Owners]),
             is_at_session: digits.flag(),
             has_reached_backend: digits.flag(),
-            may_await_redial: digits.flag(),
+            may_await_redial,
+            may_await_owner,
             other_pool: digits.pick(&[None, Some(PoolHealth::Up), Some(PoolHealth::Down)]),
             has_directory: digits.flag(),
             ..POST
@@ -175,6 +179,20 @@ fn read_is_resent_once_at_each_backend_however_many_retries_it_has_used() {
         let after_resend = if retries == 0 { Step::Retry(cause) } else { Step::Fail(cause) };
         assert_eq!(next_step(LOST, &RetryFacts { resends: 1, ..read }), after_resend);
     }
+}
+
+#[test]
+fn unsent_request_waits_for_its_owner_only_if_a_restart_explains_the_failure() {
+    let facts = RetryFacts { may_await_owner: true, ..POST };
+    let step = |cause, facts| next_step(AttemptOutcome::NotSent(cause), &facts);
+    for cause in [Reason::UpstreamRefused, Reason::UpstreamConnectTimeout, Reason::NoLiveOwner] {
+        assert_eq!(step(cause, facts), Step::AwaitOwner(cause));
+        assert_eq!(
+            step(cause, RetryFacts { has_writer_closed: true, ..facts }),
+            Step::Fail(Reason::ClientClosed)
+        );
+    }
+    assert_eq!(step(Reason::UpstreamTls, facts), Step::Fail(Reason::UpstreamTls));
 }
 
 #[test]

@@ -64,6 +64,8 @@ pub struct TableRules {
     pub pools: Arc<BTreeSet<String>>,
     /// Keys without a row are refused, so a table without rows is of no use.
     pub refuses_unlisted: bool,
+    /// The number of rows that the table had in an earlier process. A first table with less than half waits for a commit.
+    pub recorded_rows: usize,
     /// A route had requests before it asked this table. No hold would wait for them, so moves are refused.
     pub has_uncounted_requests: bool,
 }

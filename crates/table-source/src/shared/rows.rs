@@ -39,12 +39,14 @@ pub(super) struct RowsState {
     watch_failures: Option<(u32, String)>,
     /// Why the rows of the source are no table.
     table_problem: Option<String>,
+    /// Set while the first rows wait for a commit.
+    unconfirmed_first: Option<LoadCounts>,
 }
 
 impl RowsState {
     /// Whether a hold in the source would come into use.
     pub(super) fn is_following(&self) -> bool {
-        self.follow_problem().is_none()
+        self.follow_problem().is_none() && self.unconfirmed_first.is_none()
     }
 
     fn follow_problem(&self) -> Option<&String> {
@@ -181,6 +183,14 @@ impl Follower {
             return;
         }
         let is_first = in_use.version() == Version::default();
+        rows.unconfirmed_first = None;
+        if is_first && !is_confirmed {
+            rows.unconfirmed_first = rows.changes.unconfirmed_first(self.rules.borrow().recorded_rows);
+        }
+        if rows.unconfirmed_first.is_some() {
+            drop(rows);
+            return self.report(0);
+        }
         let mut changed_rows = 0;
         rows.table_problem =
             match rows.changes.apply(&in_use, newest.max(Version(major, minor + 1)), is_confirmed) {
@@ -271,7 +281,7 @@ impl Follower {
     /// Updates the status, and logs a new problem.
     fn report(&self, changed_rows: usize) {
         let (table, rows) = (self.source.table(), self.rows.borrow());
-        let unconfirmed = rows.changes.unconfirmed(&table);
+        let unconfirmed = rows.unconfirmed_first.or_else(|| rows.changes.unconfirmed(&table));
         let digest = unconfirmed.map(|_| format!("{}-{:016x}", self.name, rows.changes.digest()));
         let lost_rows = unconfirmed.zip(digest.as_ref()).map(|(LoadCounts { before, after, .. }, digest)| {
             format!(

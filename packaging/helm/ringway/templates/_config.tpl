@@ -8,6 +8,18 @@
   {{- $config = fromYaml $given }}
   {{- with $config.Error }}{{ fail (print "config is no valid YAML; `ringway check` names the line: " .) }}{{ end }}
 {{- end }}
+{{- if $isText }}{{ $given = $given | trimPrefix "\ufeff" | replace "\r\n" "\n" }}{{ end }}
+{{- $failover := .Values.failover }}
+{{- range $path, $state := include "ringway.failoverOfPools" $config | fromJson }}
+  {{- if and (eq $state "required") (not (kindIs "bool" $failover)) }}
+    {{- $ifTrue := "`--set failover=true` if its pods are caches or keep nothing that must last" }}
+    {{- $ifFalse := "`--set failover=false` if each pod keeps data that no other has" }}
+    {{- fail (printf "`%s` needs the value `failover`: add %s, or %s" $path $ifTrue $ifFalse) }}
+  {{- else if or (eq $state "required") (and (eq $state "optional") $failover) }}
+    {{- include "ringway.setFailover" (list $config $path $failover) }}
+    {{- if $isText }}{{ $given = include "ringway.withFailover" (list $given $path $failover) }}{{ end }}
+  {{- end }}
+{{- end }}
 {{- $ofPod := .Files.Get "files/pod-settings.yaml" | fromYaml }}
 {{- if not $config.routes }}{{ $ofPod = omit $ofPod "listen" }}{{ end }}
 {{- if and (.Values.tls).secretName (not (hasKey $config "tls")) }}
@@ -22,7 +34,7 @@
 {{- /* Kubernetes 1.35 and later give a pod the zone of its machine. `default` stands for no zone. */}}
 {{- $router := dict "router" (dict "zone" "${RINGWAY_ZONE:-default}") }}
 {{- if $isText }}
-  {{- $text := $given | trimPrefix "\ufeff" | replace "\r\n" "\n" }}
+  {{- $text := $given }}
   {{- range $section, $settings := $ofPod }}
     {{- if hasKey $config $section }}
       {{- range $key, $value := $settings }}

@@ -1,4 +1,5 @@
 {{- $config := include "ringway.config" . }}
+{{- $hasState := include "ringway.hasState" . }}
 {{- $labels := merge dict (.Values.podLabels | default dict) (.Values.commonLabels | default dict) }}
 {{- $annotations := .Values.podAnnotations | default dict }}
 apiVersion: apps/v1
@@ -63,6 +64,11 @@ spec:
             - name: RINGWAY_ZONE
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
             {{- end }}
+            {{- $hasDirectory := false }}
+            {{- range .Values.env }}{{ if eq .name "STATE_DIRECTORY" }}{{ $hasDirectory = true }}{{ end }}{{ end }}
+            {{- if and $hasState (not $hasDirectory) }}
+            - { name: STATE_DIRECTORY, value: /var/lib/ringway-state }
+            {{- end }}
             {{- with .Values.env }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -77,6 +83,9 @@ spec:
           volumeMounts:
             - name: config
               mountPath: /etc/ringway
+            {{- if $hasState }}
+            - { name: ringway-state, mountPath: /var/lib/ringway-state }
+            {{- end }}
             {{- if (.Values.tls).secretName }}
             - name: ringway-tls
               mountPath: /etc/ringway-tls
@@ -91,6 +100,11 @@ spec:
         - name: config
           configMap:
             name: {{ include "ringway.fullname" . | quote }}
+        {{- if (.Values.persistence).existingClaim }}
+        - { name: ringway-state, persistentVolumeClaim: { claimName: {{ quote .Values.persistence.existingClaim }} } }
+        {{- else if $hasState }}
+        - { name: ringway-state, emptyDir: {} }
+        {{- end }}
         {{- with (.Values.tls).secretName }}
         - name: ringway-tls
           secret:

@@ -263,11 +263,12 @@ impl Cluster {
     }
 }
 
-/// Routes `/kv/{key}`; trusts everybody; holds for a minute, which no test waits for.
+/// Routes `/kv/{key}` with failover; trusts everybody; holds for a minute, which no test waits for.
 pub(super) fn options() -> RoutingOptions {
     let mut options = RoutingOptions {
         routes: vec![RouteOptions::path("/kv/{key}", "key").unwrap()],
         trusted: vec!["0.0.0.0/0".parse().unwrap()],
+        failover: Some(true),
         ..RoutingOptions::default()
     };
     options.hold.time = Duration::from_secs(60);

@@ -6,7 +6,7 @@ use crate::router::Routers;
 use crate::{KeySource, PoolOptions, PoolSource, RouteOptions, RoutePolicy, RoutingOptions};
 
 /// Routes `/NAME/{key}` to the pool with this name. The unnamed pool gets `/kv/{key}`.
-fn options_with(pools: &[(&str, &PoolSource)]) -> RoutingOptions {
+pub(super) fn options_with(pools: &[(&str, &PoolSource)]) -> RoutingOptions {
     let mut options = options();
     for (name, source) in pools {
         let mut route = RouteOptions::path(&format!("/{name}/{{key}}"), "key").unwrap();

@@ -9,8 +9,8 @@ pools:
       # Every companion and every proxy needs a copy. Any host with it can announce a backend.
       keyring_file: group.key
     # Each key has one backend. While that backend is down, its requests wait or fail, and reach no other one. For
-    # caches, take this line and `misses` out.
-    replicas: 1
+    # caches, write `true`, and take `misses` out.
+    failover: false
     # After a backend has joined, the proxy also looks for a value at the other backends.
     misses: { ask_former_owner: 168h }
 

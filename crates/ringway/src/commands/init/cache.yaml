@@ -2,8 +2,7 @@
 # the sum of their memory.
 
 cluster:
-  # The number of backends for each key. While the first one is down, requests go to the next one. Changing the number
-  # later gives most keys another backend, whose cache has to fill again.
+  # The number of backends for each key. While the first one is down, requests go to the next one.
   replicas: 2
 
 backends:
@@ -13,6 +12,8 @@ backends:
     cache-2: "127.0.0.1:6082"
     # A backend with twice the memory gets twice the keys.
     cache-3: { address: "127.0.0.1:6083", weight: 2 }
+  # Any cache can serve any key. Take this line out for backends that keep data that no other has.
+  failover: true
   # A backend that is missing from the list keeps its keys for this long, because lists are sometimes incomplete.
   hold_removed: 30s
   # The proxy checks every backend. Requests for the keys of a failed backend go to another one until it is back.

@@ -7,6 +7,8 @@ backends:
     web-1: "127.0.0.1:3001"
     web-2: "127.0.0.1:3002"
     web-3: "127.0.0.1:3003"
+  # The backends keep nothing that must last, so any of them can serve a user. The sticky cookie implies this, too.
+  failover: true
   # The proxy checks every backend. Users of a failed backend go to another one.
   # Any response to `OPTIONS /` will do. If your backends have a page that says whether they work, use
   # { path: /healthz }.

@@ -2,6 +2,7 @@
 
 pools:
   # Each pool is a group of backends that holds the data of its tenants.
+  # If its backends share that data, write `north: { list: […], failover: true }`.
   north: ["127.0.0.1:3001"]
   south: ["127.0.0.1:3002"]
 

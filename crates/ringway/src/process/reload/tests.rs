@@ -53,7 +53,7 @@ fn file(sections: &[(&str, &str)]) -> String {
         ("listen", "{ data: '127.0.0.1:0', admin: '127.0.0.1:0' }"),
         ("routes", "[{ name: users, match: { path: '/users/{id}' }, key: { path: id } }]"),
         ("tls", "[{ certificate: DIR/a.pem, key: DIR/a.key }]"),
-        ("backends", "{ list: { web-1: ONE, web-2: TWO }, hold_removed: 0s }"),
+        ("backends", "{ list: { web-1: ONE, web-2: TWO }, failover: true, hold_removed: 0s }"),
     ];
     let is_given = |name: &str| sections.iter().any(|(given, _)| *given == name);
     let lines = base.iter().filter(|(name, _)| !is_given(name)).chain(sections);
@@ -83,15 +83,27 @@ const GOOD: [(&str, &str); 24] = [
     ("trusted", "['10.0.0.0/8']"),
     ("tls", "[{ certificate: DIR/b.pem, key: DIR/b.key }]"),
     ("tls", "[{ certificate: DIR/b.pem, key: DIR/b.key }, { certificate: DIR/a.pem, key: DIR/a.key }]"),
-    ("backends", "{ list: { web-1: ONE, web-2: TWO, web-3: THREE }, hold_removed: 0s }"),
-    ("backends", "{ list: { web-1: THREE, web-2: TWO }, hold_removed: 0s }"),
-    ("backends", "{ list: { web-1: ONE, web-2: { address: TWO, weight: 2, zone: b } }, hold_removed: 0s }"),
-    ("backends", "{ list: { web-1: { address: ONE, drain: true }, web-2: TWO }, hold_removed: 0s }"),
-    ("backends", "{ list: { web-1: ONE, web-2: TWO }, hold_removed: 1m }"),
-    ("backends", "{ list: { web-1: ONE, web-2: TWO }, hold_removed: 0s, health: { check: none } }"),
-    ("backends", "{ list: { web-1: ONE, web-2: TWO }, hold_removed: 0s, health: { interval: 1m, fall: 9 } }"),
-    ("backends", "{ file: DIR/servers.yaml, hold_removed: 0s }"),
-    ("backends", "{ consul: { service: web, endpoint: 'http://CLOSED' }, hold_removed: 0s }"),
+    ("backends", "{ list: { web-1: ONE, web-2: TWO, web-3: THREE }, failover: true, hold_removed: 0s }"),
+    ("backends", "{ list: { web-1: THREE, web-2: TWO }, failover: true, hold_removed: 0s }"),
+    (
+        "backends",
+        "{ list: { web-1: ONE, web-2: { address: TWO, weight: 2, zone: b } }, failover: true, hold_removed: 0s }",
+    ),
+    (
+        "backends",
+        "{ list: { web-1: { address: ONE, drain: true }, web-2: TWO }, failover: true, hold_removed: 0s }",
+    ),
+    ("backends", "{ list: { web-1: ONE, web-2: TWO }, failover: true, hold_removed: 1m }"),
+    (
+        "backends",
+        "{ list: { web-1: ONE, web-2: TWO }, failover: true, hold_removed: 0s, health: { check: none } }",
+    ),
+    (
+        "backends",
+        "{ list: { web-1: ONE, web-2: TWO }, failover: true, hold_removed: 0s, health: { interval: 1m, fall: 9 } }",
+    ),
+    ("backends", "{ file: DIR/servers.yaml, failover: true, hold_removed: 0s }"),
+    ("backends", "{ consul: { service: web, endpoint: 'http://CLOSED' }, failover: true, hold_removed: 0s }"),
 ];
 
 /// Invalid changes: a section, its new value, and a part of the expected message.
@@ -110,7 +122,7 @@ const BAD: [(&str, &str, &str); 24] = [
     ("trusted", "['10.0.0.0/40']", "trusted"),
     ("tls", "[{ certificate: DIR/none.pem, key: DIR/a.key }]", "none.pem"),
     ("tls", "[{ certificate: DIR/a.pem, key: DIR/b.key }]", "not the private key"),
-    ("backends", "{ hold_removed: 1m }", "names 0 lists"),
+    ("backends", "{ failover: true, hold_removed: 1m }", "names 0 lists"),
     ("backends", "{ list: { web-1: ONE }, file: DIR/servers.yaml }", "names 2 lists"),
     ("backends", "{ list: { web-1: ONE, web-2: ONE } }", "is the address of `web-1`, too"),
     ("backends", "{ list: { web-1: { address: ONE, drain: true } } }", "every backend has `drain: true`"),
@@ -185,7 +197,7 @@ impl ReloadFixture {
             redis: crate::process::redis::RedisPools::default(),
             id: "proxy".parse().unwrap(),
             admin: ([127, 0, 0, 1], 1).into(),
-
+            state: Default::default(),
             events: EventLog::default(),
             data_plane: Arc::default(),
         }));
@@ -194,7 +206,7 @@ impl ReloadFixture {
             group: None,
             proxy: proxy.reloader(),
             backends: Some(cluster.reloader()),
-            tables: Arc::new(Tables::new(table_context(&pools, EventLog::default()))),
+            tables: Arc::new(Tables::new(table_context(&pools, EventLog::default()), Default::default())),
             pools,
             has_pools_only: false,
             certificates: Certificates::follow(proxy.tls_renewer(), &metrics).unwrap(),
@@ -304,7 +316,7 @@ fn change_of_the_placement_or_node_discovery_needs_a_restart() {
                       routes: [{ key: { host: true } }]\nhold: { time: 1s }\n";
     fixture.write(other_kind);
     for _ in 0..2 {
-        let ReloadView { changed, needs_restart, warnings } = fixture.reloader.reload("a test").unwrap();
+        let ReloadView { changed, needs_restart, warnings, .. } = fixture.reloader.reload("a test").unwrap();
         assert_eq!(changed, Vec::<String>::new());
         for name in ["backends.list.web-1", "gossip.seeds", "hold.time", "routes", "tls"] {
             assert!(needs_restart.iter().any(|found| found == name), "{name}: {needs_restart:?}");
@@ -318,7 +330,7 @@ fn change_of_the_placement_or_node_discovery_needs_a_restart() {
 
     let ring = file(&[
         ("cluster", "{ placement: nginx }"),
-        ("backends", "{ list: { web-1: ONE } }"),
+        ("backends", "{ list: { web-1: ONE }, failover: true }"),
         ("hold", "{ time: 1s }"),
     ]);
     fixture.write(&ring);

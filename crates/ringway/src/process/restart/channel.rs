@@ -66,6 +66,9 @@ pub(crate) struct Inheritance {
     /// The processes that have been replaced and still run, the oldest first. The last one is the sender.
     #[serde(default)]
     pub(crate) old_processes: Vec<OldProcessView>,
+    /// The text of the state file, which the old process may have been unable to write.
+    #[serde(default)]
+    pub(crate) state: Option<String>,
 }
 
 /// The new process's end.

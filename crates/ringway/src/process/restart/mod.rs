@@ -142,6 +142,7 @@ async fn follow_requests(
             }
             Err(error) => {
                 end(successor).await;
+                proxy.resume();
                 // The successor may have replaced or removed the file.
                 let file = file.filter(|_| proxy.readiness().borrow().is_ready());
                 if let Some(Err(error)) = file.map(|file| file.write(&proxy.addresses())) {

@@ -47,9 +47,16 @@ pub(super) struct FileTable {
 }
 
 impl FileTable {
-    pub(super) fn start(name: String, settings: TableFile, pools: Arc<BTreeSet<String>>) -> io::Result<Self> {
+    /// `recorded_rows`: the number of rows that the table had in an earlier process.
+    pub(super) fn start(
+        name: String,
+        settings: TableFile,
+        pools: Arc<BTreeSet<String>>,
+        recorded_rows: usize,
+    ) -> io::Result<Self> {
         let (source, state) = (TableSource::new(settings.lookup), Arc::default());
-        let follower = Follower::new(name, settings, pools, source.clone(), Arc::clone(&state));
+        let mut follower = Follower::new(name, settings, pools, source.clone(), Arc::clone(&state));
+        follower.recorded_rows = recorded_rows;
         let ((orders, receiver), (looking, first_look)) = (mpsc::channel(), watch::channel(()));
         let status: Arc<Mutex<TableStatus>> = Arc::clone(&state);
         let report =
@@ -167,6 +174,8 @@ struct Follower {
     read: Option<FileStamp>,
     /// Size of the file in use.
     bytes: u64,
+    /// The number of rows that the first file is compared with. 0 once a file is in use.
+    recorded_rows: usize,
     changing: Option<ChangingFile>,
     opened: Option<OpenedFile>,
     /// The table before the last one. Its memory is freed here, and not by a worker.
@@ -192,6 +201,7 @@ impl Follower {
             state,
             read: None,
             bytes: 0,
+            recorded_rows: 0,
             changing: None,
             opened: None,
             replaced: None,
@@ -282,7 +292,10 @@ impl Follower {
         }
         let opened = OpenedFile::new(file, metadata, self.opened.as_ref());
         let previous = self.source.table();
-        let result = self.settings.read(&opened.file, stamp.bytes, &previous, &self.pools);
+        let mut result = self.settings.read(&opened.file, stamp.bytes, &previous, &self.pools);
+        if let Ok((_, counts)) = &mut result {
+            counts.before = counts.before.max(self.recorded_rows);
+        }
         let may_be_incomplete =
             result.as_ref().is_ok_and(|(table, counts)| opened.may_be_incomplete(table, &previous, counts));
         let has_lost_most = result.as_ref().is_ok_and(|(_, counts)| counts.has_lost_most());
@@ -321,6 +334,7 @@ impl Follower {
         let table_name = &self.name;
         tracing::info!(table = table_name, rows, changed, "the table was read");
         self.replaced = Some(self.source.publish(table));
+        self.recorded_rows = 0;
         (self.bytes, self.is_doubt_check_due) = (stamp.bytes, true);
         self.state(|state| {
             let rows_changed = state.rows_changed + changed as u64;

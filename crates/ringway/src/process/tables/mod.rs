@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use ringway_admin::TableSet;
 use ringway_admin::api::{FindingView, MissingPoolView, TableView};
+use ringway_backends::StateFile;
 use ringway_config::{RowSource, TableSettings};
 use ringway_proxy::{Directory, RoutingOptions, TableOptions, TableSource, Unlisted};
 use ringway_table::{LoadCounts, Lookup, RowSummary, Table, Version};
@@ -36,6 +37,8 @@ pub(crate) struct Tables {
     /// configuration.
     counted_routes: Mutex<Option<RoutesByTable>>,
     context: TableContext,
+    /// Keeps the number of rows of each table for the next start.
+    state: StateFile,
 }
 
 type RoutesByTable = BTreeMap<String, BTreeSet<String>>;
@@ -85,13 +88,33 @@ impl PreparedTables {
 
 impl Tables {
     /// No tables yet.
-    pub(super) fn new(context: TableContext) -> Self {
+    pub(super) fn new(context: TableContext, state: StateFile) -> Self {
         Self {
             running: Mutex::default(),
             inherited: Mutex::default(),
             counted_routes: Mutex::default(),
             context,
+            state,
         }
+    }
+
+    /// Gives the state the present number of rows of each table. A table without rows in use keeps its last number.
+    pub(super) fn record_rows(&self) {
+        let rows = |(name, table): (&String, &RunningTable)| {
+            let rows = if table.is_read() { Some(table.rows()) } else { self.state.table_rows(name) };
+            Some((name.clone(), rows?))
+        };
+        let running = self.running();
+        let counted = running.iter().filter(|(_, table)| has_comparable_rows(&table.settings));
+        self.state.set_table_rows(counted.filter_map(rows).collect());
+    }
+
+    /// The number of rows that a table's first rows are compared with. A reload compares with the table in use instead.
+    fn recorded_rows(&self, name: &str, settings: &TableSettings, in_use: Option<&RunningTable>) -> usize {
+        if !has_comparable_rows(settings) || in_use.is_some_and(RunningTable::is_read) {
+            return 0;
+        }
+        self.state.table_rows(name).unwrap_or(0)
     }
 
     /// The rows of all directories, for a successor. *Cost*: grows with the rows, so call this on a blocking thread.
@@ -170,11 +193,15 @@ impl Tables {
         pools: &Arc<BTreeSet<String>>,
         in_use: Option<&RunningTable>,
     ) -> anyhow::Result<TableFollower> {
+        let recorded_rows = self.recorded_rows(name, settings, in_use);
         let name = name.to_owned();
         Ok(match &settings.rows {
-            RowSource::File(path) => {
-                TableFollower::File(FileTable::start(name, settings.of_file(path), Arc::clone(pools))?)
-            }
+            RowSource::File(path) => TableFollower::File(FileTable::start(
+                name,
+                settings.of_file(path),
+                Arc::clone(pools),
+                recorded_rows,
+            )?),
             RowSource::Directory(options) => {
                 TableFollower::Directory(match in_use.map(|table| &table.follower) {
                     Some(TableFollower::Directory(table)) => {
@@ -189,7 +216,7 @@ impl Tables {
             }
             RowSource::Shared(source) => {
                 let context = self.context.clone();
-                let rules = rules(settings, pools);
+                let rules = rules(settings, pools, recorded_rows);
                 TableFollower::Shared(SharedTable::start(
                     name,
                     source.clone(),
@@ -215,8 +242,8 @@ impl Tables {
                     table.configure(settings.of_file(path), Arc::clone(&pools));
                 }
                 (TableFollower::Shared(table), _) => {
-                    let has_uncounted_requests = uncounted.contains(name);
-                    table.configure(TableRules { has_uncounted_requests, ..rules(settings, &pools) });
+                    let rules = rules(settings, &pools, self.recorded_rows(name, settings, None));
+                    table.configure(TableRules { has_uncounted_requests: uncounted.contains(name), ..rules });
                 }
                 (TableFollower::Directory(table), _) => table.set_pools(Arc::clone(&pools)),
                 (TableFollower::File(_), _) => {}
@@ -229,6 +256,7 @@ impl Tables {
             }
         }
         *self.running() = tables;
+        self.record_rows();
     }
 
     /// Takes the routes of a new configuration. Returns the tables that have not counted all requests of their routes.
@@ -284,11 +312,14 @@ impl TableSet for Tables {
         Box::pin(async move {
             let (name, _) = digest.rsplit_once('-')?;
             let follower = self.running().get(name)?.follower.clone();
-            Some(match follower {
+            let result = match follower {
                 TableFollower::File(table) => table.commit(digest).await,
                 TableFollower::Shared(table) if table.commit(digest.to_owned()).await => Ok(()),
                 _ => Err("the table has changed; see `ringway status`".to_owned()),
-            })
+            };
+            self.record_rows();
+            self.state.save().await;
+            Some(result)
         })
     }
 
@@ -299,12 +330,18 @@ impl TableSet for Tables {
     }
 }
 
-fn rules(settings: &TableSettings, pools: &Arc<BTreeSet<String>>) -> TableRules {
+fn rules(settings: &TableSettings, pools: &Arc<BTreeSet<String>>, recorded_rows: usize) -> TableRules {
     TableRules {
         pools: Arc::clone(pools),
         refuses_unlisted: settings.unlisted == Unlisted::Refuse,
+        recorded_rows,
         has_uncounted_requests: false,
     }
+}
+
+/// Whether fewer rows mean lost keys. Fewer rows can have the same shards, and a directory is asked for each key.
+fn has_comparable_rows(settings: &TableSettings) -> bool {
+    !matches!(settings.lookup, Lookup::Shard(_)) && !matches!(settings.rows, RowSource::Directory(_))
 }
 
 impl RunningTable {
@@ -322,6 +359,11 @@ impl RunningTable {
             TableFollower::Shared(table) => table.status(),
             TableFollower::Directory(table) => table.status(),
         }
+    }
+
+    /// Whether rows of a file or of a shared source are in use.
+    fn is_read(&self) -> bool {
+        self.source().table().version() != Version::default()
     }
 
     /// Number of rows in use, or of keys whose pool a directory has named.
@@ -349,7 +391,7 @@ impl RunningTable {
         if self.source().directory().is_some() {
             return None;
         }
-        if after.version() == Version::default() {
+        if !self.is_read() {
             return Some(self.status().problem.unwrap_or_else(|| format!("{source} is not read yet")));
         }
         let (before, old_source) = in_use.map(|table| (table.source().table(), &table.settings.rows))?;
@@ -372,7 +414,15 @@ impl RunningTable {
 
     fn view(&self, name: &str) -> TableView {
         let TableStatus {
-            read_at, problem, missing_pool, holds, proxies, silent_proxies, rows_changed, ..
+            read_at,
+            problem,
+            missing_pool,
+            holds,
+            proxies,
+            silent_proxies,
+            rows_changed,
+            waiting,
+            ..
         } = self.status();
         let RowSummary { removed, on_hold, first_on_hold } = self.source().summary();
         let source = match &self.settings.rows {
@@ -383,6 +433,9 @@ impl RunningTable {
         };
         let next = match (&self.follower, read_at) {
             (TableFollower::File(_), Some(_)) => "the last good file stays in use meanwhile",
+            (TableFollower::File(_) | TableFollower::Shared(_), None) if waiting.is_some() => {
+                "requests that need the table get 503 meanwhile"
+            }
             (TableFollower::File(_), None) => {
                 "correct the file; requests that need the table get 503 meanwhile"
             }
