@@ -267,8 +267,16 @@ fn messages() -> Result<()> {
 fn data_plane() -> Result<()> {
     let seeds = format!("0..{DATA_PLANE_SEEDS}");
     let differential = "differential::exchange_through_the_proxy_equals_the_direct_one";
-    let options =
-        ["--exact", "seeds_keep_every_invariant", differential, "--nocapture", "--test-threads", "1"];
+    let one_copy = "one_copy::pool_without_failover_keeps_every_value";
+    let options = [
+        "--exact",
+        "seeds_keep_every_invariant",
+        one_copy,
+        differential,
+        "--nocapture",
+        "--test-threads",
+        "1",
+    ];
     run_tests("test", &["ringway-proxy", "--test", "sim"], &options, &[("RINGWAY_SEEDS", &seeds)])
 }
 

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 
+use ringway_control::backends::BackendEvent;
 use ringway_proxy::Reason;
 
 use crate::faults::{Change, Fault, Listing};
 use crate::plan::{BackendId, Key, Millis, Operation, Plan, Request, RequestId, SMALL_BYTES, WorkerId};
+use crate::processes::Input;
 
 /// A time after the end of every run.
 pub(crate) const NEVER: Millis = 1 << 40;
@@ -35,6 +37,9 @@ pub(crate) enum Event {
     NodeResponded { id: RequestId, backend: BackendId, status: u16 },
     FaultBegan(Fault),
     FaultEnded { backend: BackendId },
+    // At a proxy with a control plane.
+    AtProxy { proxy: usize, input: Input },
+    InControlPlane { proxy: usize, event: BackendEvent },
     // At the operator.
     Changed(Change),
     MapArrived { proxy: usize, key: Key, epoch: u64 },

@@ -16,7 +16,9 @@ mod history;
 mod invariants;
 mod layer;
 mod nodes;
+mod one_copy;
 mod plan;
+mod processes;
 mod proxies;
 mod scenarios;
 mod seeds;
@@ -79,8 +81,13 @@ fn check_seeds(seeds: Range<u64>, test: &str, plan: fn(u64) -> plan::Plan) {
 
 #[test]
 fn seed_gives_the_same_trace_twice() {
-    on_all_cores(chosen_seeds(0..100), |seed| {
-        let [first, second] = [(); 2].map(|()| world::run(seeds::plan(seed)));
+    check_determinism(chosen_seeds(0..100), seeds::plan);
+    check_determinism(chosen_seeds(0..20), |seed| seeds::owners::plan(seed, processes::Rules::DEFAULT));
+}
+
+fn check_determinism(seeds: Range<u64>, plan: fn(u64) -> plan::Plan) {
+    on_all_cores(seeds, |seed| {
+        let [first, second] = [(); 2].map(|()| world::run(plan(seed)));
         let same = first.events.iter().zip(&second.events).take_while(|(a, b)| a == b).count();
         let around = same.saturating_sub(10)..same + 3;
         assert!(

@@ -7,6 +7,7 @@ use ringway_proxy::QueueOptions;
 
 use crate::faults::{Change, Fault, Listing};
 use crate::layer::Layer;
+use crate::processes::ProcessPlan;
 
 /// Milliseconds, as a duration or since the start of the run.
 pub(crate) type Millis = u64;
@@ -38,6 +39,8 @@ pub(crate) struct Plan {
     /// The faults of one backend are in order, and do not overlap.
     pub(crate) faults: Vec<Fault>,
     pub(crate) changes: Vec<(Millis, Change)>,
+    /// Takes the place of `changes` with [`Routing::Owner`].
+    pub(crate) processes: Option<ProcessPlan>,
 }
 
 /// The network, the backends and the proxies' options.
@@ -93,6 +96,8 @@ pub(crate) enum Routing {
     Keyless,
     /// The backends are storage nodes with `claimed` ownership.
     Store,
+    /// Each backend has the only copy of its values, and each proxy has a control plane.
+    Owner,
 }
 
 #[derive(Debug, Clone, Copy)]

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ use ringway_topology::{
     SnapshotCell, StoreId, Weight,
 };
 use tokio::sync::watch;
-use tokio::task::{LocalSet, spawn_local};
+use tokio::task::{JoinHandle, LocalSet, spawn_local};
 
 use crate::faults::Listing;
 use crate::layer::Layer;
@@ -52,12 +53,14 @@ pub(crate) struct Proxies {
     setup: Setup,
     all: Vec<Proxy>,
     main: Feed,
-    _spare: Feed,
+    spare: Feed,
     list: RefCell<Vec<Listing>>,
     rows: RefCell<[&'static str; KEYS]>,
+    /// The metrics of each proxy from [`Self::start_process`]. They outlast their process.
+    process_metrics: RefCell<Vec<Metrics>>,
 }
 
-struct Proxy {
+pub(crate) struct Proxy {
     routers: Routers,
     metrics: Metrics,
     table: TableSource,
@@ -67,9 +70,10 @@ struct Proxy {
 }
 
 /// The source of a pool's maps.
-struct Feed {
+pub(crate) struct Feed {
     snapshot: SnapshotCell,
     changes: watch::Sender<u64>,
+    is_complete: Arc<AtomicBool>,
 }
 
 impl Proxies {
@@ -77,30 +81,33 @@ impl Proxies {
         let list = vec![Listing::Active; setup.backends];
         let main = Feed::new(main_map(&setup, &list));
         let spare = Feed::new(map(&setup, &[(setup.spare(), Listing::Active)], |_| vec![setup.spare()]));
-        let proxy = |_| {
-            let table = TableSource::movable(Lookup::Key);
-            let options = routing_options(&setup, [(MAIN, &main), (SPARE, &spare)], &table);
-            let claims = Claim::first_of_all(&setup);
-            let store = Feed::new(store_map(&setup, &list, &claims));
-            let routers = Routers::new(options, store.subscribe()).unwrap();
-            let routers = routers.with_layer(setup.layer.map(Layer::factory));
-            let metrics = Metrics::new("sim", Vec::new()).unwrap();
-            metrics.show_pools_and_routes([ROUTE], [(MAIN, Some(ROUTE)), (SPARE, Some(ROUTE))]);
-            Proxy { routers, metrics, table, store, claims: claims.into() }
+        // The module `processes` starts the proxies that have a control plane.
+        let count = if setup.routing == Routing::Owner { 0 } else { setup.proxies };
+        let all = (0..count).map(|_| Proxy::new(&setup, &main, &spare, Some(true))).collect();
+        let proxies = Self {
+            setup,
+            all,
+            main,
+            spare,
+            list: list.into(),
+            rows: [MAIN; KEYS].into(),
+            process_metrics: RefCell::default(),
         };
-        let all = (0..setup.proxies).map(proxy).collect();
-        let proxies = Self { setup, all, main, _spare: spare, list: list.into(), rows: [MAIN; KEYS].into() };
         proxies.publish_table();
         proxies
     }
 
     pub(crate) fn spawn_workers(&self) {
         for worker in 0..self.setup.workers() {
-            // A set of its own keeps the tasks that the worker spawns on the worker's host.
-            let tasks = LocalSet::new();
-            tasks.spawn_local(self.serve(worker));
-            spawn_local(sim::on_host(Host::Worker(worker).ip(), tasks));
+            self.all[self.setup.proxy_of(worker)].spawn_worker(&self.setup, worker);
         }
+    }
+
+    /// A proxy that gets its maps from `feed`, and none of the changes of [`Proxies`].
+    pub(crate) fn start_process(&self, feed: &Feed, failover: Option<bool>) -> Proxy {
+        let proxy = Proxy::new(&self.setup, feed, &self.spare, failover);
+        self.process_metrics.borrow_mut().push(proxy.metrics.clone());
+        proxy
     }
 
     pub(crate) fn list(&self, backend: BackendId, listing: Listing) {
@@ -132,18 +139,17 @@ impl Proxies {
     }
 
     pub(crate) fn reload(&self, renews_connections: bool) {
-        for Proxy { routers, .. } in &self.all {
-            let mut options = RoutingOptions::clone(&routers.options());
-            // Any change of `upstream` gives the workers new connection pools.
-            options.upstream.idle_per_node_max += usize::from(renews_connections);
-            routers.reload(options).unwrap();
+        for proxy in &self.all {
+            proxy.reload(renews_connections);
         }
     }
 
     /// Each counter and gauge, summed over its labels and over all proxies.
     pub(crate) fn metrics(&self) -> BTreeMap<String, f64> {
         let mut sums = BTreeMap::new();
-        for family in self.all.iter().flat_map(|proxy| proxy.metrics.registry().gather()) {
+        let process_metrics = self.process_metrics.borrow();
+        let all_metrics = self.all.iter().map(|proxy| &proxy.metrics).chain(process_metrics.iter());
+        for family in all_metrics.flat_map(|metrics| metrics.registry().gather()) {
             let values = family
                 .get_metric()
                 .iter()
@@ -151,29 +157,6 @@ impl Proxies {
             *sums.entry(family.name().to_owned()).or_default() += values.sum::<f64>();
         }
         sums
-    }
-
-    fn serve(&self, worker: WorkerId) -> impl Future<Output = ()> + use<> {
-        let proxy = &self.all[self.setup.proxy_of(worker)];
-        let (routers, metrics) =
-            (proxy.routers.clone(), proxy.metrics.worker(worker % self.setup.workers_per_proxy));
-        let options = EdgeOptions {
-            abort_on_close: self.setup.aborts_on_close,
-            idle_timeout: Duration::from_millis(self.setup.client_idle_timeout),
-            ..EdgeOptions::default()
-        };
-        let listen = |protocol| Listener::bind(Host::Worker(worker).address(protocol), usize::MAX);
-        let listeners = [Protocol::Http1, Protocol::Http2].map(listen);
-        let accept = async move || {
-            let (socket, http2) = tokio::select! {
-                biased;
-                socket = listeners[0].accept() => (socket, false),
-                socket = listeners[1].accept() => (socket, true),
-            };
-            let Flow { local, peer } = socket.flow();
-            (ClientStream::Sim(socket), ConnectionInfo { peer, local, tls: false, http2 })
-        };
-        async move { serve_worker_in_memory(accept, options, metrics.clone().into(), routers.make(metrics)).await }
     }
 
     fn publish_claims(&self, proxy: &Proxy) {
@@ -192,26 +175,92 @@ impl Proxies {
     }
 }
 
-impl Feed {
-    fn new(map: Map) -> Self {
-        Self { snapshot: SnapshotCell::new(map), changes: watch::Sender::new(0) }
+impl Proxy {
+    fn new(setup: &Setup, main: &Feed, spare: &Feed, failover: Option<bool>) -> Self {
+        let table = TableSource::movable(Lookup::Key);
+        let options = routing_options(setup, [(MAIN, main), (SPARE, spare)], &table, failover);
+        let claims = Claim::first_of_all(setup);
+        let store = Feed::new(store_map(setup, &vec![Listing::Active; setup.backends], &claims));
+        let routers = Routers::new(options, store.subscribe()).unwrap();
+        let routers = routers.with_layer(setup.layer.map(Layer::factory));
+        let metrics = Metrics::new("sim", Vec::new()).unwrap();
+        metrics.show_pools_and_routes([ROUTE], [(MAIN, Some(ROUTE)), (SPARE, Some(ROUTE))]);
+        Self { routers, metrics, table, store, claims: claims.into() }
     }
 
-    fn publish(&self, map: Map) {
+    pub(crate) fn spawn_worker(&self, setup: &Setup, worker: WorkerId) -> JoinHandle<()> {
+        // A set of its own keeps the tasks that the worker spawns on the worker's host.
+        let tasks = LocalSet::new();
+        tasks.spawn_local(self.serve(setup, worker));
+        spawn_local(sim::on_host(Host::Worker(worker).ip(), tasks))
+    }
+
+    pub(crate) fn reload(&self, renews_connections: bool) {
+        let mut options = RoutingOptions::clone(&self.routers.options());
+        // Any change of `upstream` gives the workers new connection pools.
+        options.upstream.idle_per_node_max += usize::from(renews_connections);
+        self.routers.reload(options).unwrap();
+    }
+
+    fn serve(&self, setup: &Setup, worker: WorkerId) -> impl Future<Output = ()> + use<> {
+        let routers = self.routers.clone();
+        let metrics = self.metrics.worker(worker % setup.workers_per_proxy);
+        let options = EdgeOptions {
+            abort_on_close: setup.aborts_on_close,
+            idle_timeout: Duration::from_millis(setup.client_idle_timeout),
+            ..EdgeOptions::default()
+        };
+        let listen = |protocol| Listener::bind(Host::Worker(worker).address(protocol), usize::MAX);
+        let listeners = [Protocol::Http1, Protocol::Http2].map(listen);
+        let accept = async move || {
+            let (socket, http2) = tokio::select! {
+                biased;
+                socket = listeners[0].accept() => (socket, false),
+                socket = listeners[1].accept() => (socket, true),
+            };
+            let Flow { local, peer } = socket.flow();
+            (ClientStream::Sim(socket), ConnectionInfo { peer, local, tls: false, http2 })
+        };
+        async move { serve_worker_in_memory(accept, options, metrics.clone().into(), routers.make(metrics)).await }
+    }
+}
+
+impl Feed {
+    fn new(map: Map) -> Self {
+        Self { is_complete: Arc::new(true.into()), ..Self::incomplete(map) }
+    }
+
+    /// The pool is not ready until the first [`Self::publish`].
+    pub(crate) fn incomplete(map: Map) -> Self {
+        Self { snapshot: SnapshotCell::new(map), changes: watch::Sender::new(0), is_complete: Arc::default() }
+    }
+
+    pub(crate) fn publish(&self, map: Map) {
         self.snapshot.publish(Arc::new(map));
+        self.is_complete.store(true, Ordering::Relaxed);
         self.changes.send_modify(|count| *count += 1);
     }
 
     fn subscribe(&self) -> ClusterFeed {
-        let (snapshot, changed) = (self.snapshot.clone(), self.changes.subscribe());
-        ClusterFeed { snapshot, changed, ready: Arc::new(|| true), hints: ClaimHints::default() }
+        let is_complete = Arc::clone(&self.is_complete);
+        ClusterFeed {
+            snapshot: self.snapshot.clone(),
+            changed: self.changes.subscribe(),
+            ready: Arc::new(move || is_complete.load(Ordering::Relaxed)),
+            hints: ClaimHints::default(),
+        }
     }
 }
 
-fn routing_options(setup: &Setup, pools: [(&str, &Feed); 2], table: &TableSource) -> RoutingOptions {
+fn routing_options(
+    setup: &Setup,
+    pools: [(&str, &Feed); 2],
+    table: &TableSource,
+    failover: Option<bool>,
+) -> RoutingOptions {
     let mut options = RoutingOptions::default();
     options.headers.plain_backends = true;
-    options.failover = Some(true);
+    options.failover = failover;
     options.hold.time = Duration::from_millis(HOLD_TIME);
     options.hold.limits.requests = setup.held_requests_max;
     options.outlier.ejection_max = Duration::from_millis(EJECTION_MAX);
@@ -239,7 +288,7 @@ fn routing_options(setup: &Setup, pools: [(&str, &Feed); 2], table: &TableSource
         ..RoutePolicy::default()
     };
     match setup.routing {
-        Routing::Key => {}
+        Routing::Key | Routing::Owner => {}
         Routing::Misses => options.ask_former_owner = Some(Duration::from_secs(3_600)),
         Routing::Table => {
             (policy.pool, policy.pool_by_key) = (None, Some(PoolByKey::Table(TABLE.to_owned())));

@@ -3,6 +3,7 @@
 //! Faults of the request path need coincidences. So each seed uses only a few kinds of fault, most of its events concern
 //! key 0 and backend 0, and its requests gather around the start and the end of each disturbance.
 
+pub(crate) mod owners;
 mod store;
 
 use std::time::Duration;

@@ -18,6 +18,7 @@ use crate::faults::{self, Fault};
 use crate::history::{Event, History, Link};
 use crate::nodes::Cluster;
 use crate::plan::{Host, Millis, Plan, Request, RequestId};
+use crate::processes::{self, ProcessPlan};
 use crate::proxies::Proxies;
 use crate::wire::RequestScanner;
 
@@ -116,7 +117,13 @@ impl World {
     }
 
     async fn run(self: &Rc<Self>) {
-        self.proxies.spawn_workers();
+        if self.plan.processes.is_some() {
+            for proxy in 0..self.plan.setup.proxies {
+                spawn_local(processes::run(Rc::clone(self), proxy));
+            }
+        } else {
+            self.proxies.spawn_workers();
+        }
         for backend in 0..=self.plan.setup.spare() {
             spawn_local(backends::run(Rc::clone(self), backend));
         }
@@ -124,6 +131,9 @@ impl World {
         let requests = self.spawn_clients(|request| !request.is_calm && !request.is_stream());
         faults::operate(Rc::clone(self)).await;
         join(requests).await;
+        if let Some(end) = self.plan.processes.as_ref().map(ProcessPlan::last_input_at) {
+            self.sleep_until(end).await;
+        }
         self.sleep_until(self.plan.faults.iter().map(Fault::forgotten_at).max().unwrap_or(0)).await;
         sleep(SETTLING_TIME).await;
 

@@ -1,9 +1,11 @@
-//! The thirteen invariants. They judge a history, and know nothing of the proxy's inner state.
+//! The fourteen invariants. They judge a history, and know nothing of the proxy's inner state.
 //!
 //! `requests` has invariants 1 to 4, `values` has 5, `service` has 6 and 7, `bounds` has 8, and `queues` 9 and 10.
 //! `store` has 11 and 12, and 6 and 7 for storage nodes. `verdicts` has 13.
+//! `owners` has 14, and 7 for backends with their own values.
 
 mod bounds;
+mod owners;
 mod queues;
 mod requests;
 mod service;
@@ -35,6 +37,7 @@ pub(crate) enum Invariant {
     Linearizability,
     Persistence,
     OneVerdict,
+    OneCopy,
 }
 
 /// The known cases in which an invariant does not hold. docs/reference/limits.md has a line for each.
@@ -64,7 +67,7 @@ pub(crate) struct Findings {
 }
 
 pub(crate) struct Violation {
-    invariant: Invariant,
+    pub(crate) invariant: Invariant,
     at: Millis,
     text: String,
 }
@@ -84,6 +87,11 @@ pub(crate) fn check(history: &History) -> Findings {
             checker.check_persistence(record);
             continue;
         }
+        if checker.setup.routing == Routing::Owner {
+            checker.check_one_copy(record);
+            checker.check_calm_read(record);
+            continue;
+        }
         checker.check_read(record);
         checker.check_service(record);
         checker.check_placement(record);
@@ -98,9 +106,12 @@ pub(crate) fn check(history: &History) -> Findings {
     checker.check_arrivals();
     checker.check_moves();
     checker.check_linearizability();
-    checker.check_sockets();
-    checker.check_holds();
-    checker.check_metrics();
+    // A killed process leaves its counters unfinished, and each new process has new limits.
+    if checker.setup.routing != Routing::Owner {
+        checker.check_sockets();
+        checker.check_holds();
+        checker.check_metrics();
+    }
     checker.findings
 }
 

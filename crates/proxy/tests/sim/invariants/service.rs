@@ -188,7 +188,9 @@ impl Checker<'_> {
         let (history, key) = (self.history, record.request.key);
         let last_move = history.holds.iter().rfind(|hold| hold.key == key && hold.ended < record.began);
         let home = match self.setup.routing {
-            Routing::Misses | Routing::Busy | Routing::Keyless | Routing::Store => return None,
+            Routing::Misses | Routing::Busy | Routing::Keyless | Routing::Store | Routing::Owner => {
+                return None;
+            }
             Routing::Sticky => record.session.filter(|backend| *backend != self.setup.spare())?,
             Routing::Table if history.holds_of(record).next().is_some() => return None,
             Routing::Table if last_move.is_some_and(|hold| hold.ends_at_spare) => self.setup.spare(),
