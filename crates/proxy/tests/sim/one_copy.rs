@@ -3,6 +3,7 @@
 use ringway_control::backends::OwnerChanges;
 
 use crate::invariants::{self, Invariant};
+use crate::plan::Plan;
 use crate::processes::Rules;
 use crate::{check_seeds, chosen_seeds, seeds, world};
 
@@ -11,10 +12,18 @@ const BREAKING_SEEDS_MAX: u64 = 40;
 
 #[test]
 fn pool_without_failover_keeps_every_value() {
-    check_seeds(chosen_seeds(0..60), "pool_without_failover", |seed| {
-        let failover = [None, Some(false)][seed as usize % 2];
-        seeds::owners::plan(seed, Rules { failover, ..Rules::DEFAULT })
-    });
+    check_seeds(chosen_seeds(0..60), "pool_without_failover", plan_with_defaults);
+}
+
+/// In this seed, an HTTP/2 backend sends bytes during an outage, and has not read a write that is then given up.
+#[test]
+fn connection_with_an_unread_abandoned_write_ends_in_a_reset() {
+    check_seeds(6_707..6_708, "pool_without_failover", plan_with_defaults);
+}
+
+fn plan_with_defaults(seed: u64) -> Plan {
+    let failover = [None, Some(false)][seed as usize % 2];
+    seeds::owners::plan(seed, Rules { failover, ..Rules::DEFAULT })
 }
 
 #[test]

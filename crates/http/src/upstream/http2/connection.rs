@@ -129,7 +129,7 @@ impl Driver {
         connection.room_freed.notify_waiters();
         match end {
             // Any other connection ends in a reset, so that no request arrives after it was given up.
-            End::Unused if connection.silence.borrow().unanswered_since.is_none() => {
+            End::Unused if !connection.may_hold_abandoned_request() => {
                 connection.session.borrow_mut().put_goaway(Http2ErrorCode::NoError, "");
                 let close =
                     async { poll_fn(|cx| self.poll_write(cx)).await.and(self.lease.shutdown().await) };
@@ -262,6 +262,11 @@ impl Connection {
             task.wake();
         }
         result
+    }
+
+    /// Whether a request that was given up may still be in the socket.
+    fn may_hold_abandoned_request(&self) -> bool {
+        self.silence.borrow().unanswered_since.is_some() || self.session.borrow().has_abandoned_unread()
     }
 
     /// Whether another stream may be opened.
