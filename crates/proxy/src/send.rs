@@ -198,11 +198,16 @@ impl<'a> Sending<'a> {
     fn check_client(&self, client: ClientState) -> Result<(), AttemptFailure> {
         let progress = &self.exchange.routed.progress;
         let age = || self.exchange.request_body.client_delay_until().unwrap_or(progress.started).elapsed();
+        let has_waited = progress.has_waited || self.is_queued;
         match (client, self.purpose) {
-            (ClientState::Open, _) | (_, Purpose::Derived(_)) => Ok(()),
-            (ClientState::HalfClosed, _) if !progress.has_waited && !self.is_queued && age() < LOSS_DELAY => {
+            (_, Purpose::Derived(_)) => Ok(()),
+            (ClientState::Open, _) => {
+                if has_waited {
+                    self.exchange.request_body.refuse_end_after_close();
+                }
                 Ok(())
             }
+            (ClientState::HalfClosed, _) if !has_waited && age() < LOSS_DELAY => Ok(()),
             _ => Err(RequestFailed(Reason::ClientClosed)),
         }
     }

@@ -1,17 +1,22 @@
 //! A request's body as its reader sees it, independent of the connection's HTTP version.
 
 use std::fmt;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
+use ringway_reason::Reason;
 use thiserror::Error;
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep, sleep};
 
 use crate::body::idle::BodyIdleTimer;
-use crate::body::{BoxError, SplicedBytes};
+use crate::body::{BodyFailure, BoxError, SplicedBytes};
+
+/// Time in which the runtime reports a close that directly follows a body.
+const CLOSE_DELAY: Duration = Duration::from_millis(2);
 
 /// The connection has ended or continued with other requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -45,6 +50,10 @@ pub(crate) trait BodySource {
     fn set_pause_max(&self, _: Duration) {}
     /// Counts a body whose client sent nothing for too long.
     fn count_stall(&self);
+    /// Whether the close of a client arrives only behind its body, as with HTTP/1.1.
+    fn closes_behind_body(&self) -> bool {
+        false
+    }
     /// The state of the connection. With HTTP/2, the request of a client that has left is dropped instead.
     fn client_state(&self) -> ClientState {
         ClientState::Open
@@ -86,12 +95,45 @@ pub(crate) struct ClientBody {
     /// The body has ended or failed. Further bytes of the connection belong to other requests.
     has_ended: bool,
     pause: BodyIdleTimer,
+    /// Set by [`Self::refuse_end_after_close`].
+    end_check: Option<Box<EndCheck>>,
 }
+
+type PolledFrame = Option<Result<Frame<Bytes>, BoxError>>;
+
+/// The end of a body, while it is held back, and the timer for that.
+#[derive(Default)]
+struct EndCheck(Option<(PolledFrame, Pin<Box<Sleep>>)>);
 
 impl ClientBody {
     /// The body of the request with this number on its connection. The longest pause inside the body is `pause_max`.
     pub(crate) fn new(source: Rc<dyn BodySource>, request: u64, pause_max: Duration) -> Self {
-        Self { source, request, has_ended: false, pause: BodyIdleTimer::new(pause_max) }
+        Self { source, request, has_ended: false, pause: BodyIdleTimer::new(pause_max), end_check: None }
+    }
+
+    /// Makes the body fail instead of end if its client has closed.
+    pub(crate) fn refuse_end_after_close(&mut self) {
+        if self.source.closes_behind_body() {
+            self.end_check.get_or_insert_default();
+        }
+    }
+
+    fn holds_end(&self) -> bool {
+        self.end_check.as_ref().is_some_and(|check| check.0.is_some())
+    }
+
+    #[cold]
+    fn poll_held_end(&mut self, cx: &mut Context<'_>) -> Poll<PolledFrame> {
+        let Some((end, timer)) = self.end_check.as_mut().and_then(|check| check.0.as_mut()) else {
+            return Poll::Ready(None);
+        };
+        ready!(timer.as_mut().poll(cx));
+        let end = end.take();
+        self.end_check = None;
+        match self.source.client_state() {
+            ClientState::Open => Poll::Ready(end),
+            _ => Poll::Ready(Some(Err(BodyFailure(Reason::ClientClosed).into()))),
+        }
     }
 
     pub(crate) fn client(&self) -> ClientHandle {
@@ -117,12 +159,16 @@ impl ClientBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         if self.has_ended {
-            return Poll::Ready(None);
+            return self.poll_held_end(cx);
         }
         if let Poll::Ready(frame) = self.source.poll_body(self.request, cx) {
             self.pause.end();
             self.has_ended =
                 !matches!(frame, Some(Ok(_))) || self.source.remaining_size(self.request).is_none();
+            if let Some(check) = self.end_check.as_mut().filter(|_| self.has_ended) {
+                check.0 = Some((frame, Box::pin(sleep(CLOSE_DELAY))));
+                return self.poll_held_end(cx);
+            }
             return Poll::Ready(frame);
         }
         let idle = ready!(self.pause.poll_expired_after(cx, || self.source.active_at(self.request)));
@@ -132,6 +178,9 @@ impl ClientBody {
 
     /// [`BodySource::splice`].
     pub(crate) fn splice(&mut self, bytes_min: u64, cx: &Context<'_>) -> Option<SplicedBytes> {
+        if self.end_check.is_some() {
+            return None;
+        }
         let spliced = self.source.splice(self.request, bytes_min, cx)?;
         self.pause.end();
         self.has_ended = self.source.remaining_size(self.request).is_none();
@@ -154,7 +203,7 @@ impl ClientBody {
     }
 
     pub(crate) fn is_end_stream(&self) -> bool {
-        self.has_ended || self.source.remaining_size(self.request).is_none()
+        !self.holds_end() && (self.has_ended || self.source.remaining_size(self.request).is_none())
     }
 
     pub(crate) fn size_hint(&self) -> SizeHint {

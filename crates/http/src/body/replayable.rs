@@ -137,6 +137,18 @@ impl ReplayableBody {
         }
     }
 
+    /// Keeps a backend from completing a write that has waited, if its client has left meanwhile. The client's close is
+    /// behind the body, so it shows in time only if the socket's buffer has taken the whole body.
+    #[cold]
+    pub fn refuse_end_after_close(&self) {
+        let Some(mut shared) = self.shared.as_ref().map(|shared| shared.borrow_mut()) else { return };
+        if shared.size.upper().is_none_or(|length| length > LONG_BODY_BYTES)
+            && let Some(client) = shared.source.as_client_mut()
+        {
+            client.refuse_end_after_close();
+        }
+    }
+
     /// Frees the buffer: now if all of it was sent, otherwise when the next frame arrives. Call this when no further
     /// attempt can follow.
     pub fn stop_buffering(&self) {

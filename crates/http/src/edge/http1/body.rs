@@ -158,6 +158,10 @@ impl<T: Transport> BodySource for Http1Wire<T> {
         counters::count(&self.counters.body_stalls, BodyStall::Request);
     }
 
+    fn closes_behind_body(&self) -> bool {
+        true
+    }
+
     fn client_state(&self) -> ClientState {
         let state = self.state.borrow();
         let Some(socket) = state.stream.as_ref().map(T::readiness) else { return ClientState::Gone };
