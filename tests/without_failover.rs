@@ -3,7 +3,11 @@
 #![expect(clippy::unwrap_used, reason = "a panic names the line that failed")]
 
 use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use ringway_embed::http::Request;
 use ringway_embed::{BackendPool, BackendSettings, RouteOptions, Source};
@@ -12,7 +16,7 @@ use tokio::runtime::Runtime;
 use crate::library_backends::{listed, options_for};
 use crate::support::plain::{self, Proxy, Server};
 use crate::support::restart::Successor;
-use crate::support::{Client, Process, eventually, free_port, refused, run, run_ok};
+use crate::support::{Client, Process, addr_of, eventually, free_port, raw, refused, run, run_ok};
 
 const KEYS: usize = 40;
 
@@ -34,9 +38,14 @@ fn waiting_digest(proxy: &Proxy) -> String {
 
 /// Adds a backend to the file of [`plain::in_front_of`].
 fn add_to_file(dir: &Path, server: &Server) {
+    edit(dir, "  list:\n", &format!("  list:\n{}", plain::list(&[server])));
+}
+
+fn edit(dir: &Path, from: &str, to: &str) {
     let file = dir.join("proxy.yaml");
     let text = fs::read_to_string(&file).unwrap();
-    fs::write(file, text.replace("  list:\n", &format!("  list:\n{}", plain::list(&[server])))).unwrap();
+    assert!(text.contains(from), "{from}: {text}");
+    fs::write(file, text.replace(from, to)).unwrap();
 }
 
 fn start_again(dir: &Path) -> Process {
@@ -99,6 +108,90 @@ fn proxy_that_cannot_write_its_state_serves_and_passes_the_state_on_in_a_hot_res
 }
 
 #[test]
+fn commit_after_a_hot_restart_waits_until_the_old_process_takes_no_request() {
+    let [a, b] = ["a", "b"].map(Server::start);
+    let dir = tempfile::tempdir().unwrap();
+    let proxy = plain::in_front_of(dir.path(), &[&a], "");
+    let mut idle = TcpStream::connect(addr_of(&proxy.url)).unwrap();
+    let request = b"GET /users/1/cart HTTP/1.1\r\nhost: h\r\n\r\n";
+    idle.write_all(request).unwrap();
+    assert_ne!(idle.read(&mut [0; 1_024]).unwrap(), 0);
+
+    // A cold start would take a list without a known name for a new pool.
+    edit(dir.path(), &plain::list(&[&a]), &plain::list(&[&b]));
+    let _successor = Successor::at(&proxy.admin);
+    run_ok(&["commit", &waiting_digest(&proxy), "--admin", &proxy.admin]);
+    let _ = idle.write_all(request);
+    assert_eq!(idle.read(&mut [0; 1_024]).unwrap_or(0), 0, "the old process has responded");
+}
+
+#[test]
+fn no_route_gives_failover_to_a_pool_that_has_run_without_it() {
+    let [a, b, c] = ["a", "b", "c"].map(Server::start);
+    let dir = tempfile::tempdir().unwrap();
+    let proxy = plain::in_front_of(dir.path(), &[&a, &b], "");
+    let before = owners(&proxy);
+    let reload = ["reload", "--admin", &proxy.admin];
+    let [keyed, closed] = ["key: { path: id }", "answer: { status: 503 }"];
+    edit(dir.path(), keyed, closed);
+    add_to_file(dir.path(), &c);
+    run_ok(&reload);
+    edit(dir.path(), closed, keyed);
+    run_ok(&reload);
+    assert_eq!(owners(&proxy), before);
+
+    edit(dir.path(), "routes: [", "routes: [{ match: { path: /ui }, key: { sticky_cookie: s } }, ");
+    assert!(refused(&reload).contains("`backends` has run without failover"));
+}
+
+#[test]
+fn long_write_that_waits_for_its_owner_is_cut_off_if_its_client_has_left() {
+    /// More than the proxy's socket takes, so the client's close stays behind the body.
+    const BYTES: usize = 400_000;
+    let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    let dir = tempfile::tempdir().unwrap();
+    let text = format!(
+        "backends: {{ list: {{ a: '{address}' }} }}\nroutes: [{{ key: {{ target: true }} }}]\nhold: {{ time: 1m }}\n\
+         upstream: {{ total_timeout: 2m }}\n"
+    );
+    let proxy = plain::with_file(dir.path(), &text);
+    let has_metric =
+        |part: &str| Client::new().get(&format!("{}/metrics", proxy.admin)).text().contains(part);
+    let mut client = TcpStream::connect(addr_of(&proxy.url)).unwrap();
+    write!(client, "PUT /doc HTTP/1.1\r\nhost: h\r\ncontent-length: {BYTES}\r\n\r\n").unwrap();
+    eventually("the write waits", || has_metric("ringway_held_requests 1").then_some(()));
+    client.write_all(&vec![b'v'; BYTES]).unwrap();
+    drop(client);
+
+    let is_applied = Arc::new(AtomicBool::new(false));
+    let applied = Arc::clone(&is_applied);
+    let respond = move |request: &str| {
+        applied.fetch_or(request.starts_with("PUT"), Ordering::SeqCst);
+        plain::ok("", "")
+    };
+    let _owner = Server::answering("a", address, Arc::new(respond));
+    let has_ended = || is_applied.load(Ordering::SeqCst) || has_metric("reason=\"client_closed\"} 1");
+    eventually("the write ends", || has_ended().then_some(()));
+    assert!(!is_applied.load(Ordering::SeqCst));
+}
+
+#[test]
+fn move_to_a_route_without_a_key_is_refused() {
+    let server = Server::start("a");
+    let dir = tempfile::tempdir().unwrap();
+    let text = format!(
+        "pools: {{ files: ['{0}'], app: ['{0}'] }}\n\
+         routes: [{{ match: {{ path: '/users/{{id}}/**' }}, key: {{ path: id }}, pool: files }}, {{ pool: app }}]\n",
+        server.address
+    );
+    let proxy = plain::with_file(dir.path(), &text);
+    let request =
+        b"MOVE /users/1/doc HTTP/1.1\r\nhost: h\r\ndestination: /archive/doc\r\nconnection: close\r\n\r\n";
+    let response = raw(&proxy.url, request);
+    assert!(response.contains("several_owners"), "{response}");
+}
+
+#[test]
 fn damaged_state_file_stops_the_start_with_its_name_and_the_remedy() {
     let server = Server::start("a");
     let dir = tempfile::tempdir().unwrap();
@@ -135,9 +228,7 @@ fn table_that_has_lost_most_rows_since_the_last_run_waits_for_a_commit() {
 
     fs::write(&table, rows(5)).unwrap();
     let admin = format!("127.0.0.1:{}", free_port());
-    let file = dir.path().join("proxy.yaml");
-    let text = fs::read_to_string(&file).unwrap();
-    fs::write(&file, text.replace("admin: '127.0.0.1:0'", &format!("admin: '{admin}'"))).unwrap();
+    edit(dir.path(), "admin: '127.0.0.1:0'", &format!("admin: '{admin}'"));
     let mut process = start_again(dir.path());
     process.wait_for_output("ringway commit users-");
     let admin = format!("http://{admin}");
@@ -153,6 +244,11 @@ fn table_that_has_lost_most_rows_since_the_last_run_waits_for_a_commit() {
     run_ok(&["commit", &waiting_digest(&proxy), "--admin", &proxy.admin]);
     proxy.url = proxy.process.ready()["url"].as_str().unwrap().to_owned();
     assert_eq!(owners(&proxy).iter().filter(|pool| *pool == "north").count(), 5);
+
+    // A file that waits for another reason than its size.
+    fs::write(&table, rows(4)).unwrap();
+    let digest = waiting_digest(&proxy);
+    assert!(refused(&["restart", "--admin", &proxy.admin]).contains(&digest));
 }
 
 #[test]

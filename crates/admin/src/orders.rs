@@ -163,7 +163,8 @@ pub(super) fn member(sources: &AdminSources) -> Result<&MemberHandle, AdminRefus
             "listed_backends",
             format!("this proxy does not gossip: it reads its backends and their settings from {source}"),
             "change the list: `{ address: …, drain: true }` gives a backend's keys to the others, `weight: 2` changes its \
-             share, and a backend that is removed loses its keys; `ringway plan` shows what that moves",
+             share, and a backend that is removed loses its keys; without `failover`, each takes effect at `ringway commit`; \
+             `ringway plan` shows what that moves",
         )
     })
 }

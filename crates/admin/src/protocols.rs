@@ -5,13 +5,18 @@ use std::time::Duration;
 
 use ringway_dispatch::protocol::MoveFlags;
 use ringway_dispatch::{CommitFailure, KeyLocation, PoolProtocol};
+use ringway_member::clock::wall_generation;
 use ringway_topology::Map;
 use serde::Deserialize;
 
 use crate::answer::AdminRefusal;
-use crate::api::Explanation;
+use crate::api::{Explanation, OldProcessView};
 use crate::explain::{self, RoutingState};
 use crate::{AdminSources, CommitView, PauseView};
+
+/// An old process closes its idle connections 10 s after the takeover. The rest is a margin.
+const OLD_PROCESS_REQUESTS_MS: u64 = 12_000;
+const OLD_PROCESS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The body of `/v1/plans/{digest}/move`.
 #[derive(Default, Deserialize)]
@@ -60,7 +65,19 @@ pub(super) async fn commit(
     by: &str,
 ) -> Option<Result<CommitView, AdminRefusal>> {
     let protocol = of_digest(sources, digest)?;
+    if !protocol.traits().supervises_backends() {
+        wait_for_old_processes(sources).await;
+    }
     Some(committed(sources, protocol.commit(digest)?.await, &*protocol, digest, by))
+}
+
+/// Waits until no process from before a hot restart takes new requests. It would send them to the former owners.
+async fn wait_for_old_processes(sources: &AdminSources) {
+    let takes_requests =
+        |old: &OldProcessView| wall_generation() < old.replaced_at_ms + OLD_PROCESS_REQUESTS_MS;
+    while (sources.old_processes)().iter().any(takes_requests) {
+        tokio::time::sleep(OLD_PROCESS_POLL_INTERVAL).await;
+    }
 }
 
 /// Like [`commit`], but the keys move to their new backends.

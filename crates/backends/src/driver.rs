@@ -53,6 +53,8 @@ pub struct BackendSettings {
     pub health: Option<HealthOptions>,
     /// When a changed list changes the owners of keys. [`Self::set_failover`] sets it.
     pub owner_changes: OwnerChanges,
+    /// The list's own settings decide about its failover. Otherwise its routes do.
+    pub is_failover_stated: bool,
 }
 
 impl BackendSettings {
@@ -61,7 +63,14 @@ impl BackendSettings {
     pub fn new(source: Source) -> Self {
         let health = Some(HealthOptions::default());
         let owner_changes = OwnerChanges::AtOnce;
-        Self { source, ring_name: None, hold_removed: HOLD_REMOVED_DEFAULT, health, owner_changes }
+        Self {
+            source,
+            ring_name: None,
+            hold_removed: HOLD_REMOVED_DEFAULT,
+            health,
+            owner_changes,
+            is_failover_stated: true,
+        }
     }
 
     /// Fits the settings to a pool of HTTP backends. Unless other backends can serve a key, the key stays at its owner: also
@@ -176,7 +185,7 @@ impl Backends {
     ) -> Self {
         let ListContext { filter, group, state, has_run_before } = context;
         let BackendsOptions { settings, id, admin, version, backends, connector, seed } = options;
-        let BackendSettings { source, ring_name, hold_removed, health, owner_changes } = backends.clone();
+        let BackendSettings { source, ring_name, hold_removed, health, owner_changes, .. } = backends.clone();
         let ring = settings.algorithm.ring();
         let plane = BackendPlaneOptions {
             settings,
@@ -197,7 +206,9 @@ impl Backends {
         plane.set_owner_changes(owner_changes);
         let has_commits = owner_changes != OwnerChanges::AtOnce;
         if has_commits && let Some(list) = state.list(&section) {
-            plane.restore(list, !has_run_before);
+            // In a registry, a new backend may only be the first one to start.
+            let is_written_list = matches!(source, Source::List(_) | Source::File(_));
+            plane.restore(list, is_written_list && !has_run_before && !state.is_inherited());
         }
         let snapshot = SnapshotCell::new(Map::empty(Arc::clone(plane.settings())));
         let (views_sender, views) = watch::channel(Arc::new(plane.view(now)));
@@ -492,7 +503,7 @@ impl Driver {
     /// whether reading the source has started again.
     fn change(&mut self, now: Duration, change: SettingsChange) -> bool {
         let SettingsChange { settings, reply } = change;
-        let BackendSettings { source, ring_name, hold_removed, health, owner_changes } = settings.clone();
+        let BackendSettings { source, ring_name, hold_removed, health, owner_changes, .. } = settings.clone();
         let previous = self.settings.send_replace(settings);
         self.plane.set_owner_changes(owner_changes);
         self.plane.set_hold_removed(hold_removed);

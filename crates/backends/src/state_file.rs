@@ -30,6 +30,8 @@ struct Memory {
     is_dirty: bool,
     /// A hot restart is under way, or another process has taken the file over.
     is_suspended: bool,
+    /// The state is that of the process before a hot restart.
+    is_inherited: bool,
     /// Why the last write has failed.
     problem: Option<String>,
 }
@@ -40,6 +42,8 @@ struct State {
     lists: BTreeMap<String, CommittedList>,
     /// The number of rows of each table.
     table_rows: BTreeMap<String, usize>,
+    /// For each table, the digest of the file that waits for a commit.
+    waiting_files: BTreeMap<String, String>,
 }
 
 /// A state file exists, and cannot be used.
@@ -91,12 +95,17 @@ impl StateFile {
         let mut memory = self.memory();
         memory.is_dirty |= memory.state != inherited;
         memory.state = inherited;
+        memory.is_inherited = true;
         Ok(())
     }
 
     /// Leaves the file to the other process of a hot restart, or takes it over.
     pub fn set_suspended(&self, is_suspended: bool) {
         self.memory().is_suspended = is_suspended;
+    }
+
+    pub(crate) fn is_inherited(&self) -> bool {
+        self.memory().is_inherited
     }
 
     pub(crate) fn is_suspended(&self) -> bool {
@@ -134,6 +143,19 @@ impl StateFile {
         let mut memory = self.memory();
         memory.is_dirty |= memory.state.table_rows != table_rows;
         memory.state.table_rows = table_rows;
+    }
+
+    /// The digest of the file that has waited for a commit of this table.
+    #[must_use]
+    pub fn waiting_file(&self, table: &str) -> Option<String> {
+        self.memory().state.waiting_files.get(table).cloned()
+    }
+
+    /// Replaces the digests of the waiting files of all tables.
+    pub fn set_waiting_files(&self, waiting_files: BTreeMap<String, String>) {
+        let mut memory = self.memory();
+        memory.is_dirty |= memory.state.waiting_files != waiting_files;
+        memory.state.waiting_files = waiting_files;
     }
 
     /// Why the file lacks the latest changes.

@@ -16,6 +16,8 @@ pub enum FailoverNeed<'r> {
         route: &'r str,
         /// The name of the setting in a file.
         setting: &'static str,
+        /// Another route sends keys to the pool, and has no such setting.
+        is_shared: bool,
     },
 }
 
@@ -32,7 +34,8 @@ impl RoutingOptions {
     #[must_use]
     pub fn failover_need(&self, pool: Option<&str>) -> FailoverNeed<'_> {
         let no_policy = RoutePolicy::default();
-        let mut need = FailoverNeed::NoKeys;
+        let mut needed_by = None;
+        let mut has_undecided_route = false;
         for route in &self.routes {
             let policy = self.policies.get(&route.name).unwrap_or(&no_policy);
             let is_reached = match pool {
@@ -42,12 +45,16 @@ impl RoutingOptions {
             if !is_reached || route.key == KeySource::Unkeyed {
                 continue;
             }
-            if let Some(setting) = setting_that_needs_failover(route, policy, pool) {
-                return FailoverNeed::Needed { route: &route.name, setting };
+            match setting_that_needs_failover(route, policy, pool) {
+                Some(setting) => needed_by = needed_by.or(Some((&route.name, setting))),
+                None => has_undecided_route = true,
             }
-            need = FailoverNeed::Undecided;
         }
-        need
+        match needed_by {
+            Some((route, setting)) => FailoverNeed::Needed { route, setting, is_shared: has_undecided_route },
+            None if has_undecided_route => FailoverNeed::Undecided,
+            None => FailoverNeed::NoKeys,
+        }
     }
 
     /// Whether the pool of the routes that name none has failover.
@@ -60,7 +67,7 @@ impl RoutingOptions {
         let named = self.pools.iter().map(|(name, pool)| (Some(name.as_str()), pool.failover));
         for (pool, failover) in named.chain([(None, self.failover)]) {
             if failover == Some(false)
-                && let FailoverNeed::Needed { route, setting } = self.failover_need(pool)
+                && let FailoverNeed::Needed { route, setting, .. } = self.failover_need(pool)
             {
                 return Err(RouteError::NeedsFailover { route: route.to_owned(), setting });
             }

@@ -84,8 +84,8 @@ fn destination(core: &RouterCore, request: &KeyedRequest<'_>, value: &[u8]) -> R
     let uri = Uri::try_from(value.trim_ascii()).ok().filter(|uri| uri.path().starts_with('/'));
     let uri = uri.ok_or("its `Destination` is no absolute URL or path")?;
     let source = &core.options.routes[request.key.route].key;
-    let is_key_in_path = source.has_path() || source.has_target();
-    if is_key_in_path && key_of(core, request, &uri).is_none() {
+    let is_key_in_path = !request.key.key.is_empty() && (source.has_path() || source.has_target());
+    if is_key_in_path && key_of(core, request, &uri).is_none_or(|other| other.key.is_empty()) {
         return Err("its `Destination` has no route or no key");
     }
     Ok(uri)

@@ -158,7 +158,9 @@ fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Fi
     match (node.health.as_str(), failed_check) {
         (_, Some(reason)) if is_announced => problem(format!("{fault}; {reason}"), &step),
         ("left", Some(reason)) if members.backends.iter().any(|list| list.source.ends_with(".gossip")) => {
-            problem(format!("{fault}; {reason}"), "announce another backend in this pool")
+            let remedy =
+                if has_failover { "announce another backend in this pool" } else { "start it again" };
+            problem(format!("{fault}; {reason}"), remedy)
         }
         ("left", Some(reason))
             if !members.backends.iter().any(|list| list.source.ends_with(".kubernetes")) =>

@@ -25,6 +25,8 @@ struct Document<S> {
 struct StoredState {
     lists: BTreeMap<String, StoredList>,
     table_rows: BTreeMap<String, usize>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    waiting_files: BTreeMap<String, String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -49,7 +51,11 @@ struct StoredShare {
 
 pub(super) fn encode(state: &State) -> String {
     let lists = state.lists.iter().map(|(section, list)| (section.clone(), StoredList::of(list))).collect();
-    let state = StoredState { lists, table_rows: state.table_rows.clone() };
+    let state = StoredState {
+        lists,
+        table_rows: state.table_rows.clone(),
+        waiting_files: state.waiting_files.clone(),
+    };
     let document = Document { format: FORMAT, checksum: state.checksum(), state };
     serde_json::to_string_pretty(&document).expect("all keys are strings") + "\n"
 }
@@ -69,7 +75,7 @@ pub(super) fn decode(text: &str) -> Result<State, String> {
     for (section, list) in state.lists {
         lists.insert(section, list.into_list()?);
     }
-    Ok(State { lists, table_rows: state.table_rows })
+    Ok(State { lists, table_rows: state.table_rows, waiting_files: state.waiting_files })
 }
 
 impl StoredState {

@@ -44,6 +44,7 @@ pub(super) fn settle_backends(
     let has_failover = facts.decide(routing.failover_need(None));
     facts.check((root, "backends"), routing.failover_need(None), backends);
     backends.set_failover(has_failover, facts.has_misses);
+    backends.is_failover_stated = facts.states_failover();
     routing.failover = Some(has_failover);
 }
 
@@ -68,6 +69,7 @@ pub(super) fn settle_pools(
         }
         let has_failover = facts.decide(need);
         pool.backends.set_failover(has_failover, facts.has_misses);
+        pool.backends.is_failover_stated = facts.states_failover();
         pool.failover = Some(has_failover);
     }
 }
@@ -110,6 +112,10 @@ fn failovers_of_own_pools(
 }
 
 impl ListFacts {
+    fn states_failover(&self) -> bool {
+        self.written.is_some() || self.needed_by.is_some()
+    }
+
     fn decide(&self, need: FailoverNeed<'_>) -> bool {
         need.decide(self.written, self.needed_by.is_some())
     }
@@ -123,7 +129,7 @@ impl ListFacts {
     ) {
         let has_failover = self.decide(need);
         let needed_by = match need {
-            FailoverNeed::Needed { route, setting } => {
+            FailoverNeed::Needed { route, setting, .. } => {
                 Some(format!("`{setting}` of the route `{}`", echo(route)))
             }
             FailoverNeed::NoKeys | FailoverNeed::Undecided => {

@@ -95,7 +95,7 @@ fn order_text(verb: OrderVerb, order: &OrderView, is_waiting: bool) -> String {
     let follow_hint = if is_waiting { "" } else { "; follow it with `ringway status`" };
     match verb {
         _ if order.needs_commit => format!(
-            "{node} is {} in the list, but no key moves before `ringway commit`; `ringway status` prints that command. \
+            "{node} is {} in the list, but no key moves before `ringway commit`; `ringway status` prints that command if keys would move. \
              A server with keys must run until their move has ended\n",
             order.phase
         ),

@@ -143,6 +143,11 @@ async fn commit_plan(
             .map(|count| format!("every key is to have {}\n", text::copies(count)))
             .unwrap_or_default();
         print(&format!("\ncommitted {digest}\n{replicas}{}", orders.collect::<String>()))?;
+        if view.orders.iter().any(|order| order.needs_commit) {
+            print(
+                "the list has changed, but no key moves before a second commit; `ringway status` prints that command\n",
+            )?;
+        }
     }
     if wait {
         progress::wait_for(admin, &Goal::committed(&view), json).await?;

@@ -17,7 +17,7 @@ use ringway_admin::events::EventLog;
 use ringway_admin::{ListProtocol, PoolSet, PoolSettingsView, PoolState};
 use ringway_backends::{
     BackendSettings, BackendStatus, Backends, BackendsOptions, CheckConnector, GroupViews, ListContext,
-    PendingChange, Source, StateFile,
+    OwnerChanges, PendingChange, Source, StateFile,
 };
 use ringway_config::PoolSettings;
 use ringway_control::ClusterView;
@@ -73,7 +73,10 @@ impl PoolContext {
 
     /// The map of a sleeping pool. Keys already belong to the partitions that they will have when the pool is awake.
     fn map_without_servers(&self, pool: &str, settings: &PoolSettings) -> Map {
-        let committed = self.state.list(&section(pool)).filter(|_| settings.failover == Some(false));
+        let committed = self
+            .state
+            .list(&section(pool))
+            .filter(|_| settings.backends.owner_changes != OwnerChanges::AtOnce);
         let placement = committed.map_or_else(|| settings.cluster.clone(), |list| list.layout.settings);
         Map::without_table(Arc::new(placement))
     }
@@ -173,6 +176,10 @@ impl Pools {
     pub(super) fn pending_changes(&self) -> Vec<(String, PendingChange)> {
         let pending = |list: ObservedList| Some((list.pool?, list.view.backends.as_ref()?.pending.clone()?));
         self.lists().into_iter().filter_map(pending).collect()
+    }
+
+    pub(super) fn state_file(&self) -> &StateFile {
+        &self.context.state
     }
 
     /// The pools of Redis servers.
@@ -330,7 +337,7 @@ pub(super) fn names_for_http(pools: &BTreeMap<String, PoolSettings>) -> BTreeSet
 }
 
 /// The section of the configuration that describes a pool.
-fn section(name: &str) -> String {
+pub(super) fn section(name: &str) -> String {
     format!("pools.{name}")
 }
 

@@ -75,13 +75,21 @@ pub(crate) struct RunningProxy {
 /// # Errors
 /// A port is in use, or an option is invalid. Nothing is left running.
 pub(crate) async fn start(
-    config: ProxyConfig,
+    mut config: ProxyConfig,
     file: Option<ConfigFile>,
     state: StateFile,
     demo: Option<DemoHandle>,
     layer: Option<LayerFactory>,
     mut inheritance: Option<Inheritance>,
 ) -> anyhow::Result<RunningProxy> {
+    if let Some(old) = &inheritance {
+        // This process may yet fail, and the old one then goes on with its own state.
+        state.set_suspended(true);
+        if let Some(text) = &old.state {
+            state.inherit(text).map_err(anyhow::Error::msg).context("the state of the old process")?;
+        }
+    }
+    super::state::keep_committed_lists(&state, &mut config).map_err(anyhow::Error::msg)?;
     let ProxyConfig {
         cluster: settings,
         router,
@@ -99,13 +107,6 @@ pub(crate) async fn start(
         tracing,
     } = config;
     let id = router.id.or_else(|| inheritance.as_ref()?.id.parse().ok()).map_or_else(random_router_id, Ok)?;
-    if let Some(old) = &inheritance {
-        // This process may yet fail, and the old one then goes on with its own state.
-        state.set_suspended(true);
-        if let Some(text) = &old.state {
-            state.inherit(text).map_err(anyhow::Error::msg).context("the state of the old process")?;
-        }
-    }
     let admin = Admin::bind(listen.admin, &admin).await?;
     // Before it joins the cluster, which would otherwise remember a member that never served a request.
     proxy.edge.listen = listen.data;
@@ -390,6 +391,7 @@ impl RunningProxy {
 
     /// Bounds the old processes, writes the state file and begins to gossip, after the predecessor's [`Self::hand_over`].
     pub(super) async fn take_over(&self) {
+        self.restarts.old_processes.note_takeover();
         self.restarts.old_processes.stop_oldest();
         self.state.set_suspended(false);
         self.state.save().await;

@@ -146,13 +146,14 @@ impl Reloader {
 
     fn apply(&self, current: &mut FileSettings) -> Result<ReloadView, Refusal> {
         let (loaded, settings) = ringway_config::load_with_settings(&self.path)?;
-        let LoadedConfig { config: Config::Proxy(config), warnings } = loaded else {
+        let LoadedConfig { config: Config::Proxy(mut config), warnings } = loaded else {
             return Err(format!(
                 "{} has a `node:` section, which a proxy's file must not have",
                 self.path.display()
             )
             .into());
         };
+        super::state::keep_committed_lists(self.parts.pools.state_file(), &mut config)?;
         let ProxyConfig {
             cluster, mut proxy, backends, group, pools, tables, has_pools_only, tracing, ..
         } = *config;

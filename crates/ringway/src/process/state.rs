@@ -7,10 +7,13 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Weak;
 use std::time::Duration;
 
-use ringway_backends::{DamagedStateFile, StateFile};
+use ringway_backends::{DamagedStateFile, OwnerChanges, StateFile};
+use ringway_config::ProxyConfig;
+use ringway_proxy::FailoverNeed;
 use ringway_reason::finding::{Code, Finding, Subject};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::pools;
 use super::tables::Tables;
 
 /// Pause between two looks at the sizes of the tables, and before a failed write is repeated.
@@ -46,6 +49,34 @@ pub(super) async fn keep_saved(state: StateFile, tables: Weak<Tables>) {
         }
         state.save().await;
     }
+}
+
+/// Keeps a route from giving failover to a pool that has run without it. That takes `failover: true` in the pool.
+///
+/// # Errors
+/// One route needs failover, and another one relies on the committed owners.
+pub(super) fn keep_committed_lists(state: &StateFile, config: &mut ProxyConfig) -> Result<(), String> {
+    let of_backends = config.backends.iter_mut().map(|list| (None, list));
+    let http_pools = config.pools.iter_mut().filter(|(_, pool)| pool.redis.is_none());
+    let of_pools = http_pools.map(|(name, pool)| (Some(name.as_str()), &mut pool.backends));
+    for (pool, list) in of_backends.chain(of_pools) {
+        let section = pool.map_or_else(|| "backends".to_owned(), pools::section);
+        if list.is_failover_stated || state.list(&section).is_none() {
+            continue;
+        }
+        match config.proxy.routing.failover_need(pool) {
+            // The keys may return, as after a time of maintenance.
+            FailoverNeed::NoKeys => list.owner_changes = OwnerChanges::ByCommit,
+            FailoverNeed::Needed { route, setting, is_shared: true } => {
+                return Err(format!(
+                    "`{section}` has run without failover, and `{setting}` of the route `{route}` would turn it on for all \
+                     its routes; give that route a pool of its own if the backends store data, or else write `failover: true`"
+                ));
+            }
+            FailoverNeed::Needed { .. } | FailoverNeed::Undecided => {}
+        }
+    }
+    Ok(())
 }
 
 /// The warning about a file that lacks the latest changes.

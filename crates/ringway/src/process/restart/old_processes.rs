@@ -89,6 +89,13 @@ impl OldProcesses {
         )
     }
 
+    /// Records that the predecessor is replaced only now. It has noted the time at which this process started.
+    pub(in crate::process) fn note_takeover(&self) {
+        if let Some(predecessor) = self.running().last_mut() {
+            predecessor.view.replaced_at_ms = wall_generation();
+        }
+    }
+
     /// Tells all but the newest [`LINGERING_MAX`] processes to stop. Call this once this process serves.
     pub(in crate::process) fn stop_oldest(&self) {
         let mut processes = self.running();

@@ -47,16 +47,15 @@ pub(super) struct FileTable {
 }
 
 impl FileTable {
-    /// `recorded_rows`: the number of rows that the table had in an earlier process.
     pub(super) fn start(
         name: String,
         settings: TableFile,
         pools: Arc<BTreeSet<String>>,
-        recorded_rows: usize,
+        recorded: RecordedTable,
     ) -> io::Result<Self> {
         let (source, state) = (TableSource::new(settings.lookup), Arc::default());
         let mut follower = Follower::new(name, settings, pools, source.clone(), Arc::clone(&state));
-        follower.recorded_rows = recorded_rows;
+        follower.recorded = recorded;
         let ((orders, receiver), (looking, first_look)) = (mpsc::channel(), watch::channel(()));
         let status: Arc<Mutex<TableStatus>> = Arc::clone(&state);
         let report =
@@ -157,6 +156,14 @@ fn digest(table: &str, mut file: &File) -> io::Result<String> {
     }
 }
 
+/// What an earlier process has known of a table.
+#[derive(Default)]
+pub(super) struct RecordedTable {
+    pub(super) rows: usize,
+    /// The digest of the file that has waited for a commit.
+    pub(super) waiting_file: Option<String>,
+}
+
 /// A changed file that may still be written.
 struct ChangingFile {
     stamp: FileStamp,
@@ -174,8 +181,8 @@ struct Follower {
     read: Option<FileStamp>,
     /// Size of the file in use.
     bytes: u64,
-    /// The number of rows that the first file is compared with. 0 once a file is in use.
-    recorded_rows: usize,
+    /// What the first file is compared with. Empty once a file is in use.
+    recorded: RecordedTable,
     changing: Option<ChangingFile>,
     opened: Option<OpenedFile>,
     /// The table before the last one. Its memory is freed here, and not by a worker.
@@ -201,7 +208,7 @@ impl Follower {
             state,
             read: None,
             bytes: 0,
-            recorded_rows: 0,
+            recorded: RecordedTable::default(),
             changing: None,
             opened: None,
             replaced: None,
@@ -294,12 +301,14 @@ impl Follower {
         let previous = self.source.table();
         let mut result = self.settings.read(&opened.file, stamp.bytes, &previous, &self.pools);
         if let Ok((_, counts)) = &mut result {
-            counts.before = counts.before.max(self.recorded_rows);
+            counts.before = counts.before.max(self.recorded.rows);
         }
         let may_be_incomplete =
             result.as_ref().is_ok_and(|(table, counts)| opened.may_be_incomplete(table, &previous, counts));
         let has_lost_most = result.as_ref().is_ok_and(|(_, counts)| counts.has_lost_most());
-        let must_wait = !is_confirmed && (has_lost_most || may_be_incomplete);
+        let has_waited = self.recorded.waiting_file.is_some()
+            && self.recorded.waiting_file == digest(&self.name, &opened.file).ok();
+        let must_wait = !is_confirmed && (has_lost_most || may_be_incomplete || has_waited);
         let digest = must_wait.then(|| digest(&self.name, &opened.file));
         self.opened = Some(opened);
         if !std::fs::metadata(&self.settings.file).is_ok_and(|metadata| is_unchanged(&metadata)) {
@@ -334,7 +343,7 @@ impl Follower {
         let table_name = &self.name;
         tracing::info!(table = table_name, rows, changed, "the table was read");
         self.replaced = Some(self.source.publish(table));
-        self.recorded_rows = 0;
+        self.recorded = RecordedTable::default();
         (self.bytes, self.is_doubt_check_due) = (stamp.bytes, true);
         self.state(|state| {
             let rows_changed = state.rows_changed + changed as u64;

@@ -98,7 +98,7 @@ impl Tables {
         }
     }
 
-    /// Gives the state the present number of rows of each table. A table without rows in use keeps its last number.
+    /// Gives the state the present number of rows and the waiting file of each table. A table without rows in use keeps its last number.
     pub(super) fn record_rows(&self) {
         let rows = |(name, table): (&String, &RunningTable)| {
             let rows = if table.is_read() { Some(table.rows()) } else { self.state.table_rows(name) };
@@ -107,6 +107,9 @@ impl Tables {
         let running = self.running();
         let counted = running.iter().filter(|(_, table)| has_comparable_rows(&table.settings));
         self.state.set_table_rows(counted.filter_map(rows).collect());
+        let files = running.iter().filter(|(_, table)| matches!(table.follower, TableFollower::File(_)));
+        let waiting = files.filter_map(|(name, table)| Some((name.clone(), table.status().waiting?)));
+        self.state.set_waiting_files(waiting.collect());
     }
 
     /// The number of rows that a table's first rows are compared with. A reload compares with the table in use instead.
@@ -194,13 +197,15 @@ impl Tables {
         in_use: Option<&RunningTable>,
     ) -> anyhow::Result<TableFollower> {
         let recorded_rows = self.recorded_rows(name, settings, in_use);
+        let recorded =
+            file::RecordedTable { rows: recorded_rows, waiting_file: self.state.waiting_file(name) };
         let name = name.to_owned();
         Ok(match &settings.rows {
             RowSource::File(path) => TableFollower::File(FileTable::start(
                 name,
                 settings.of_file(path),
                 Arc::clone(pools),
-                recorded_rows,
+                recorded,
             )?),
             RowSource::Directory(options) => {
                 TableFollower::Directory(match in_use.map(|table| &table.follower) {
