@@ -96,7 +96,9 @@ impl RoutedRequest<'_> {
 
     /// [`Self::other_pool`], if the request may go there.
     fn allowed_other_pool(&self, dispatcher: &Dispatcher) -> Option<PoolHealth> {
-        self.other_pool.filter(|_| self.with_chooser(dispatcher, |chooser, _| chooser.may_leave_pool()))
+        let health = self.other_pool?;
+        let may_leave = self.with_chooser(dispatcher, |chooser, _| chooser.may_leave_pool());
+        may_leave.then_some(health)
     }
 
     /// Counts a resend. An ordinary backend gets no more copies of a write than `upstream.retries` says. A read keeps

@@ -99,10 +99,10 @@ pub(super) fn node_findings(members: &MembersView, map: &MapView) -> Vec<Finding
 
 /// The stopped backends of a supervised pool that its protocol does not report, because the list lacks them.
 pub(super) fn stopped_owners(members: &MembersView, map: &MapView, reported: &[Finding]) -> Vec<Finding> {
-    let Some(backends) = members.backends.as_ref().filter(|_| members.protocol().supervises_backends())
-    else {
+    if !members.protocol().supervises_backends() {
         return Vec::new();
-    };
+    }
+    let Some(backends) = &members.backends else { return Vec::new() };
     let is_reported = |id: &str| {
         reported.iter().any(|it| it.code == Code::BackendUnusable && it.subject.backend() == Some(id))
     };

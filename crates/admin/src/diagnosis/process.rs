@@ -93,7 +93,9 @@ pub(super) fn findings(own: &OwnFacts<'_>, members: &MembersView, map: &MapView)
         findings.extend(one_key::finding(origin, &own.requests.servers(), &map.nodes));
     }
     findings.extend(hot_key);
-    match announced::no_active_server(own.view, map).filter(|_| !members.protocol().supervises_backends()) {
+    let is_supervised = members.protocol().supervises_backends();
+    let no_active_server = if is_supervised { None } else { announced::no_active_server(own.view, map) };
+    match no_active_server {
         Some(finding) => findings.push(finding),
         None => findings.extend(map.nodes.iter().filter_map(|node| drained_node(node, own.view))),
     }

@@ -165,7 +165,9 @@ impl ClientBody {
             self.pause.end();
             self.has_ended =
                 !matches!(frame, Some(Ok(_))) || self.source.remaining_size(self.request).is_none();
-            if let Some(check) = self.end_check.as_mut().filter(|_| self.has_ended) {
+            if self.has_ended
+                && let Some(check) = &mut self.end_check
+            {
                 check.0 = Some((frame, Box::pin(sleep(CLOSE_DELAY))));
                 return self.poll_held_end(cx);
             }

@@ -73,10 +73,8 @@ impl PoolContext {
 
     /// The map of a sleeping pool. Keys already belong to the partitions that they will have when the pool is awake.
     fn map_without_servers(&self, pool: &str, settings: &PoolSettings) -> Map {
-        let committed = self
-            .state
-            .list(&section(pool))
-            .filter(|_| settings.backends.owner_changes != OwnerChanges::AtOnce);
+        let has_commits = settings.backends.owner_changes != OwnerChanges::AtOnce;
+        let committed = if has_commits { self.state.list(&section(pool)) } else { None };
         let placement = committed.map_or_else(|| settings.cluster.clone(), |list| list.layout.settings);
         Map::without_table(Arc::new(placement))
     }

@@ -18,7 +18,7 @@ pub type Registry = BTreeMap<String, ProxyRecord>;
 pub struct ProxyRecord {
     /// The moves that this proxy prepares, with their new pools.
     pub questions: BTreeMap<String, String>,
-    /// How it finds the row of a key, while it has questions. Proxies of earlier releases do not say that.
+    /// How it finds the row of a key, while it has questions.
     pub lookup: Option<String>,
     /// Its answers to the questions of all proxies.
     pub answers: BTreeMap<String, PoolAnswer>,
