@@ -256,12 +256,16 @@ impl RequestHistory {
         self.latest = latest;
     }
 
-    /// The present findings. That about all requests is left out if one about a server or a route is as severe.
+    /// The present findings. That about all requests is left out if one about a server or a route is as severe, and has
+    /// its count. A request that waits for its owner makes no attempt, so no backend counts it.
     pub(crate) fn findings(&self) -> Vec<Finding> {
         let specific = self.failures.values().filter(|finding| finding.subject != Subject::Pool);
         let worst = specific.map(|finding| finding.severity).max();
-        let is_shown =
-            |finding: &&Finding| finding.subject != Subject::Pool || Some(finding.severity) > worst;
+        let is_shown = |finding: &&Finding| {
+            finding.subject != Subject::Pool
+                || Some(finding.severity) > worst
+                || finding.clues.reason.as_deref() == Some(Reason::OwnerDown.label())
+        };
         let general = self
             .failures
             .get(&Subject::Pool)

@@ -73,6 +73,20 @@ fn failing_server_is_reported_until_it_recovers() {
 }
 
 #[test]
+fn requests_that_wait_for_their_owner_are_counted_whatever_part_has_made_an_attempt() {
+    for attempts in 0..=20 {
+        let (mut history, mut totals) = (RequestHistory::default(), TrafficTotals::default());
+        second(&mut history, &mut totals, 0, &[]);
+        totals.requests += 20 - attempts;
+        totals.failed += 20 - attempts;
+        add_cause(&mut totals, "kv", Reason::OwnerDown.label(), 20, false);
+        second(&mut history, &mut totals, 1, &[("a", 0, 0, attempts), ("b", 20, 0, 0)]);
+        let faults = faults(&history);
+        assert!(faults.iter().any(|fault| fault.starts_with("20 of 40 requests failed")), "{faults:?}");
+    }
+}
+
+#[test]
 fn fewer_than_five_failed_requests_of_a_server_are_not_reported() {
     let (mut history, mut totals) = (RequestHistory::default(), TrafficTotals::default());
     for at in 0..60 {
