@@ -113,20 +113,20 @@ impl RoutedRequest<'_> {
 
     /// Whether the request has been given up at as many backends as it has retries. A slow read may be the very reason why
     /// the checks of its backend fail, so its last attempt gets all its time.
-    pub(crate) fn has_timed_out_too_often(&self) -> bool {
+    pub(crate) fn has_timed_out_too_often(&self, dispatcher: &Dispatcher) -> bool {
         let timeouts = self.failed_servers.iter().filter(|failed| failed.has_timed_out).count();
-        timeouts >= self.pool.retries_max.max(1) as usize && !self.may_go_on_in_other_pool()
+        timeouts >= self.pool.retries_max.max(1) as usize && !self.may_go_on_in_other_pool(dispatcher)
     }
 
     /// Whether the route's other pool is up, and would get the request if its last attempt here had no response.
-    pub(crate) fn may_go_on_in_other_pool(&self) -> bool {
+    pub(crate) fn may_go_on_in_other_pool(&self, dispatcher: &Dispatcher) -> bool {
         let context = RepeatContext {
             reach: self.reach_in(self.pool),
             is_idempotent: self.is_safe(),
             is_at_session: self.is_at_session,
             has_untried: false,
             has_retry: false,
-            other_pool: self.other_pool,
+            other_pool: self.allowed_other_pool(dispatcher),
         };
         repeat(Setback::NoResponse, &context) == Some(Repeat::OtherPool)
     }

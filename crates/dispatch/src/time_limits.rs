@@ -69,7 +69,7 @@ pub fn within_limits<T>(
                 return Err(if deadline <= attempt_end { Reason::Deadline } else { Reason::UpstreamTimeout });
             }
             until = deadline.min(attempt_end);
-            let may_give_up = is_watched && !request.has_timed_out_too_often();
+            let may_give_up = is_watched && !request.has_timed_out_too_often(dispatcher);
             watch =
                 may_give_up.then(|| out_of_line(wait_for_better_way(dispatcher, request, target, upload)));
         }
@@ -89,12 +89,13 @@ fn watch_delay(request: &RoutedRequest<'_>, target: &AttemptTarget) -> Duration 
 /// Returns [`Reason::Superseded`] if the partition has a newer claim. In `derived` ownership it returns
 /// [`Reason::UpstreamTimeout`] if the target is dead, or has stopped a while ago.
 async fn wait_until_superseded(
+    dispatcher: &Dispatcher,
     request: &RoutedRequest<'_>,
     target: &AttemptTarget,
     upload: &impl Upload,
 ) -> Reason {
     let RoutedRequest { pool, partition, .. } = *request;
-    let has_other_pool = request.may_go_on_in_other_pool();
+    let has_other_pool = request.may_go_on_in_other_pool(dispatcher);
     let reason = if target.claimed { Reason::Superseded } else { Reason::UpstreamTimeout };
     let is_lost = |map: &Map, health| match target.claimed {
         true => map.epoch(partition) > target.epoch,
@@ -131,7 +132,7 @@ async fn wait_for_better_way(
     target: &AttemptTarget,
     upload: &impl Upload,
 ) -> Reason {
-    let mut superseded = pin!(wait_until_superseded(request, target, upload));
+    let mut superseded = pin!(wait_until_superseded(dispatcher, request, target, upload));
     if !target.claimed {
         return superseded.await;
     }

@@ -217,11 +217,11 @@ impl<'a, S: BackendStates> Chooser<'a, S> {
         candidates(&own, Some(&backup), prefers_backup).next().map_or(Side::Own, |(side, _)| side)
     }
 
-    /// Whether the route's other pool may get the request. A backup stands in for a whole pool. Without failover it gets no
-    /// write of a single owner, which would return without that write.
+    /// Whether the route's other pool may get the request. A backup stands in for a whole pool, and never for one owner
+    /// of a pool without failover.
     #[must_use]
     pub fn may_leave_pool(&self) -> bool {
-        if !self.is_primary_only() || self.request.access != Access::Write {
+        if !self.is_primary_only() {
             return true;
         }
         let owner = self.map.owners(self.partition).primary();

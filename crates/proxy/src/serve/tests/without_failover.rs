@@ -79,7 +79,7 @@ fn no_retry_or_ejection_takes_a_key_from_its_owner() {
 }
 
 #[test]
-fn backup_gets_writes_only_while_the_whole_pool_is_down() {
+fn backup_gets_requests_only_while_the_whole_pool_is_down() {
     run(async {
         let other = FakeNode::start([]).await;
         let spare = FakeNode::start([]).await;
@@ -93,8 +93,9 @@ fn backup_gets_writes_only_while_the_whole_pool_is_down() {
         let router = cluster.router(options);
 
         assert_eq!(error(&router, put("v")).await, fails(503, Reason::OwnerDown));
-        assert_eq!(call(&router, get()).await.0, 200);
+        assert_eq!(error(&router, get()).await, fails(503, Reason::OwnerDown));
         cluster.publish(map(Ownership::Derived, 0, &[(owner, Dead), (other.addr, Dead)]));
+        assert_eq!(call(&router, get()).await.0, 200);
         assert_eq!(call(&router, put("v")).await.0, 200);
         assert_eq!([other, spare].map(|node| node.requests().len()), [0, 2]);
     });
