@@ -450,7 +450,10 @@ fn choose<'m>(
                 [] => String::new(),
                 ids => format!("; all recent requests failed at {}", ids.join(" and ")),
             };
-            (node, format!("{}{time}, {}{spared_note}{ignored_note}", why.words(), text::health(health)))
+            let is_only_owner = state.kind == PoolKind::BackendsWithoutFailover && owners.len() > 1;
+            let owner_note = if is_only_owner { "; without `failover`, no replica gets the key" } else { "" };
+            let health = text::health(health);
+            (node, format!("{}{time}, {health}{spared_note}{ignored_note}{owner_note}", why.words()))
         }
         PickOutcome::NoOwner => (None, "the partition has no owner: no backend is known yet".to_owned()),
         PickOutcome::NoLiveOwner => {

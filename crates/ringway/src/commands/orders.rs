@@ -96,8 +96,9 @@ fn order_text(verb: OrderVerb, order: &OrderView, is_waiting: bool) -> String {
     match verb {
         _ if order.needs_commit => format!(
             "{node} is {} in the list, but no key moves before `ringway commit`; `ringway status` prints that command if keys would move. \
-             A server with keys must run until their move has ended\n",
-            order.phase
+             A server with keys must run until their move has ended{}\n",
+            order.phase,
+            if is_waiting { ". This command waits until then" } else { "" }
         ),
         OrderVerb::Drain if order.is_announced => {
             format!(

@@ -127,7 +127,11 @@ pub(super) async fn wait_for(admin: &mut AdminClient, goal: &Goal, is_quiet: boo
             return Ok(());
         }
         let now = Clock::now();
-        if let Some(remaining) = remaining.filter(|_| !is_quiet)
+        // The order's own text names the commit, and no partition moves before it.
+        let needs_commit = goal.orders.iter().any(|order| order.needs_commit);
+        if let Some(remaining) = remaining
+            && !is_quiet
+            && !needs_commit
             && report.is_due(now, remaining, &map)
         {
             let members: MembersView = admin.get("/v1/members").await?;
