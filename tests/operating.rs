@@ -109,6 +109,7 @@ impl Terminal {
         // shell.
         let mut shell = Command::new("sh");
         shell.arg("-e").current_dir(dir).env("PATH", path).process_group(0);
+        shell.env("STATE_DIRECTORY", dir.join("proxy-state"));
         shell.stdin(Stdio::piped()).stdout(screen.try_clone().unwrap()).stderr(screen);
         Self { shell: shell.spawn().unwrap(), dir: dir.to_owned() }
     }

@@ -226,7 +226,7 @@ fn table_keys_of_one_pool_are_served_while_another_pool_is_down() {
     // A reload cannot take a pool away that rows name, and adds a pool before rows name it.
     let without =
         text.lines().filter(|line| !line.starts_with("  south")).collect::<Vec<_>>().join("\n") + "\n";
-    write(&without.replace("[north, south]", "[north]"));
+    write(&without.replace(", unlisted: { hash: [north, south] }", ""));
     let message = refused(&["reload", "--admin", &proxy.admin]);
     assert!(message.contains("hotels") && message.contains("`south`"), "{message}");
     let lake = Server::start("lake");

@@ -117,7 +117,7 @@ fn commit_after_a_hot_restart_waits_until_the_old_process_takes_no_request() {
     idle.write_all(request).unwrap();
     assert_ne!(idle.read(&mut [0; 1_024]).unwrap(), 0);
 
-    // A cold start would take a list without a known name for a new pool.
+    // A cold start would take a list without a known name or address for a new pool.
     edit(dir.path(), &plain::list(&[&a]), &plain::list(&[&b]));
     let _successor = Successor::at(&proxy.admin);
     run_ok(&["commit", &waiting_digest(&proxy), "--admin", &proxy.admin]);
@@ -142,6 +142,45 @@ fn no_route_gives_failover_to_a_pool_that_has_run_without_it() {
 
     edit(dir.path(), "routes: [", "routes: [{ match: { path: /ui }, key: { sticky_cookie: s } }, ");
     assert!(refused(&reload).contains("`backends` has run without failover"));
+}
+
+#[test]
+fn other_key_is_refused_by_a_reload_and_a_start_until_the_file_confirms_it() {
+    let [a, b] = ["a", "b"].map(Server::start);
+    let dir = tempfile::tempdir().unwrap();
+    let mut proxy = plain::in_front_of(dir.path(), &[&a, &b], "");
+    let before = owners(&proxy);
+    edit(dir.path(), "key: { path: id }", "key: { target: true }");
+    let refusal = refused(&["reload", "--admin", &proxy.admin]);
+    let line = refusal.split('`').find(|part| part.starts_with("confirm: ")).unwrap();
+    assert_eq!(owners(&proxy), before);
+
+    proxy.process.kill();
+    let mut process = start_again(dir.path());
+    assert!(!process.wait().success());
+    assert!(process.log().contains(line), "{}", process.log());
+
+    edit(dir.path(), "routes: [", &format!("{line}\nroutes: ["));
+    let proxy = plain::wait_until_ready(start_again(dir.path()));
+    assert_ne!(owners(&proxy), before);
+    edit(dir.path(), "key: { target: true }", "key: { path: id }");
+    assert!(refused(&["reload", "--admin", &proxy.admin]).contains("in place of `key: target`"));
+}
+
+#[test]
+fn hot_restart_that_ends_failover_takes_only_the_list_in_use() {
+    let [a, b, c] = ["a", "b", "c"].map(Server::start);
+    let dir = tempfile::tempdir().unwrap();
+    let text = format!(
+        "backends:\n  failover: true\n  list:\n{}routes: [{{ key: {{ target: true }} }}]\n",
+        plain::list(&[&a, &b])
+    );
+    let proxy = plain::with_file(dir.path(), &text);
+    edit(dir.path(), "failover: true", "failover: false");
+    add_to_file(dir.path(), &c);
+    assert!(refused(&["restart", "--admin", &proxy.admin]).contains("c joins or leaves"));
+    edit(dir.path(), &plain::list(&[&c]), "");
+    let _successor = Successor::at(&proxy.admin);
 }
 
 #[test]
@@ -249,6 +288,20 @@ fn table_that_has_lost_most_rows_since_the_last_run_waits_for_a_commit() {
     fs::write(&table, rows(4)).unwrap();
     let digest = waiting_digest(&proxy);
     assert!(refused(&["restart", "--admin", &proxy.admin]).contains(&digest));
+
+    // A table that leaves the file and returns.
+    let file = dir.path().join("proxy.yaml");
+    let with_table = fs::read_to_string(&file).unwrap();
+    let lines = with_table.lines().filter(|line| !line.starts_with("tables:"));
+    let without_table =
+        Vec::from_iter(lines).join("\n").replace("table: users", "pool: north }, { pool: rest");
+    fs::write(&file, without_table).unwrap();
+    run_ok(&["reload", "--admin", &proxy.admin]);
+    fs::write(&table, rows(1)).unwrap();
+    fs::write(&file, with_table).unwrap();
+    assert!(run_ok(&["reload", "--admin", &proxy.admin]).contains("ringway commit users-"));
+    run_ok(&["commit", &waiting_digest(&proxy), "--admin", &proxy.admin]);
+    assert_eq!(owners(&proxy).iter().filter(|pool| *pool == "north").count(), 1);
 }
 
 #[test]

@@ -207,7 +207,8 @@ impl Backends {
         let has_commits = owner_changes != OwnerChanges::AtOnce;
         if has_commits && let Some(list) = state.list(&section) {
             // In a registry, a new backend may only be the first one to start.
-            let is_written_list = matches!(source, Source::List(_) | Source::File(_));
+            let is_written_list =
+                matches!(source, Source::List(_) | Source::File(_) | Source::TolerantFile(_));
             plane.restore(list, is_written_list && !has_run_before && !state.is_inherited());
         }
         let snapshot = SnapshotCell::new(Map::empty(Arc::clone(plane.settings())));

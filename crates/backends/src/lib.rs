@@ -96,5 +96,5 @@ pub use ringway_control::backends::{
     RenamedBackend, UnusableEntry,
 };
 pub use source::Source;
-pub use state_file::{DamagedStateFile, StateFile};
+pub use state_file::{DamagedStateFile, KeyRouting, StateFile};
 pub use zookeeper::{Ensemble, ZooKeeperOptions};

@@ -1,8 +1,9 @@
-//! The state file of a proxy: its committed lists, and the sizes of its tables. So a start trusts no more than a reload.
+//! The state file of a proxy: its committed lists, the sizes of its tables, and how its routes find keys. So a start trusts
+//! no more than a reload.
 
 mod format;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -10,6 +11,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ringway_control::backends::CommittedList;
 use thiserror::Error;
+
+/// The settings that decide where keys are stored, as texts, by their pool, table or route.
+pub type KeyRouting = BTreeMap<String, BTreeSet<String>>;
 
 /// What a proxy remembers, and the file for it. Clones are handles of the same state. The default has no file.
 #[derive(Debug, Clone, Default)]
@@ -44,6 +48,7 @@ struct State {
     table_rows: BTreeMap<String, usize>,
     /// For each table, the digest of the file that waits for a commit.
     waiting_files: BTreeMap<String, String>,
+    key_routing: KeyRouting,
 }
 
 /// A state file exists, and cannot be used.
@@ -138,11 +143,11 @@ impl StateFile {
         self.memory().state.table_rows.get(table).copied()
     }
 
-    /// Replaces the numbers of rows of all tables.
-    pub fn set_table_rows(&self, table_rows: BTreeMap<String, usize>) {
+    /// Changes the number of rows of a table. It also stays when the table leaves the configuration.
+    pub fn set_table_rows(&self, table: &str, rows: usize) {
         let mut memory = self.memory();
-        memory.is_dirty |= memory.state.table_rows != table_rows;
-        memory.state.table_rows = table_rows;
+        let former = memory.state.table_rows.insert(table.to_owned(), rows);
+        memory.is_dirty |= former != Some(rows);
     }
 
     /// The digest of the file that has waited for a commit of this table.
@@ -151,11 +156,27 @@ impl StateFile {
         self.memory().state.waiting_files.get(table).cloned()
     }
 
-    /// Replaces the digests of the waiting files of all tables.
-    pub fn set_waiting_files(&self, waiting_files: BTreeMap<String, String>) {
+    /// Changes the digest of a table's waiting file, or forgets it.
+    pub fn set_waiting_file(&self, table: &str, digest: Option<String>) {
         let mut memory = self.memory();
-        memory.is_dirty |= memory.state.waiting_files != waiting_files;
-        memory.state.waiting_files = waiting_files;
+        let former = match &digest {
+            Some(digest) => memory.state.waiting_files.insert(table.to_owned(), digest.clone()),
+            None => memory.state.waiting_files.remove(table),
+        };
+        memory.is_dirty |= former != digest;
+    }
+
+    /// The settings that the keys have been stored with.
+    #[must_use]
+    pub fn key_routing(&self) -> KeyRouting {
+        self.memory().state.key_routing.clone()
+    }
+
+    /// Replaces these settings.
+    pub fn set_key_routing(&self, key_routing: KeyRouting) {
+        let mut memory = self.memory();
+        memory.is_dirty |= memory.state.key_routing != key_routing;
+        memory.state.key_routing = key_routing;
     }
 
     /// Why the file lacks the latest changes.

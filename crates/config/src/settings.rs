@@ -76,6 +76,8 @@ pub struct ProxyConfig {
     pub has_pools_only: bool,
     /// The export of spans. `None`: off.
     pub tracing: Option<TracingSettings>,
+    /// `confirm`: the digest of the settings that may replace those that keys have been stored with.
+    pub confirmed_digest: Option<String>,
 }
 
 /// Which traces a proxy records, and where it sends their spans.

@@ -242,6 +242,23 @@ fn only_a_start_with_names_that_were_never_listed_begins_a_new_pool() {
 }
 
 #[test]
+fn start_with_other_names_for_a_known_address_begins_no_new_pool() {
+    let renamed = |number| Backend { id: format!("files-{number}").parse().unwrap(), ..backend(number) };
+    let first = Proxy::with_list(backends(1..=3));
+    for numbers in [vec![1, 2, 3], vec![3, 4, 5]] {
+        let mut proxy = first.restarted(settings(Algorithm::Balanced));
+        // The first start with these names must not make the second one forget the addresses.
+        for _ in 0..2 {
+            proxy.read(numbers.iter().copied().map(renamed).collect());
+            assert_eq!(proxy.owners(), first.owners(), "{numbers:?}");
+            proxy = proxy.restarted(settings(Algorithm::Balanced));
+        }
+        proxy.read(vec![Backend { id: "other".parse().unwrap(), ..backend(1) }]);
+        assert_eq!(proxy.owners(), first.owners(), "{numbers:?}");
+    }
+}
+
+#[test]
 fn with_misses_a_join_acts_at_once_and_a_removal_waits() {
     let mut proxy = Proxy::new(settings(Algorithm::Balanced), OwnerChanges::WhileFormerOwnersStay);
     proxy.read(backends(1..=3));

@@ -132,6 +132,12 @@ impl PathTemplate {
             && self.patterns.iter().all(|it| it.group_names().any(|name| name == segment))
     }
 
+    /// Whether this name stands for the rest of a path, as in `{name...}`.
+    #[must_use]
+    pub fn names_rest(&self, name: &str) -> bool {
+        self.templates.iter().any(|template| template.names_rest(name))
+    }
+
     /// The names in all entries.
     pub(crate) fn part_names(&self) -> impl Iterator<Item = &str> {
         self.templates

@@ -1,9 +1,10 @@
-use ringway_topology::{Health, PartitionCount};
+use ringway_control::backends::Backend;
+use ringway_topology::{Health, PartitionCount, Weight};
 use tokio::net::{TcpListener, TcpSocket};
 
 use super::*;
 use crate::list::ListedBackend;
-use crate::{BackendLoad, CheckRules, HttpProbe, Probe};
+use crate::{BackendLoad, CheckRules, GossipOptions, HttpProbe, Probe};
 
 fn options(addresses: &[SocketAddr]) -> BackendsOptions {
     let listed = addresses.iter().enumerate().map(|(at, address)| {
@@ -188,4 +189,46 @@ async fn commit_is_refused_while_the_next_process_would_not_know_it() {
     std::fs::remove_dir(&path).unwrap();
     list.commit(&digest).await.unwrap();
     assert_eq!(backends.snapshot().load().nodes().len(), 2);
+}
+
+#[tokio::test]
+async fn unknown_backends_are_a_new_pool_only_in_a_written_list_after_a_cold_start() {
+    let first_owner = async |source: Source, state: &StateFile, (name, port): (&str, u16)| {
+        let mut options = options(&[]);
+        options.backends = BackendSettings { health: None, ..BackendSettings::new(source) };
+        options.backends.set_failover(false, false);
+        let backend = Backend {
+            id: name.parse().unwrap(),
+            address: SocketAddr::from(([127, 0, 0, 1], port)),
+            host: None,
+            weight: Weight::ONE,
+            zone: None,
+            drain: false,
+            metadata: BTreeMap::new(),
+        };
+        let (sender, mut channels) = mpsc::unbounded_channel();
+        let filter: ListFilter = Arc::new(move |listed, placed| _ = sender.send((listed, placed)));
+        let context = ListContext { filter: Some(filter), state: state.clone(), ..ListContext::default() };
+        let backends = Backends::start_with("backends".to_owned(), options, context);
+        let (_listed, placed) = channels.recv().await.unwrap();
+        placed.send(Observation::Backends(vec![backend])).await.unwrap();
+        backends.readiness().wait_for(Readiness::is_ready).await.unwrap();
+        backends.snapshot().load().nodes()[0].id.to_string()
+    };
+    let written = Source::List(Vec::new());
+    let registry = Source::Gossip(GossipOptions::default());
+    for (source, is_hot, expected) in
+        [(&written, false, "new"), (&written, true, "old"), (&registry, false, "old")]
+    {
+        let state = StateFile::default();
+        first_owner(source.clone(), &state, ("old", 1)).await;
+        if is_hot {
+            state.inherit(&state.export()).unwrap();
+        }
+        assert_eq!(
+            first_owner(source.clone(), &state, ("new", 2)).await,
+            expected,
+            "{source}, hot: {is_hot}"
+        );
+    }
 }

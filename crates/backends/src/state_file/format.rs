@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::net::SocketAddr;
 use std::str::FromStr;
 
 use ringway_control::backends::{CommittedList, Layout, Share};
@@ -9,7 +10,7 @@ use ringway_topology::{ClusterSettings, Ownership, PartitionCount, Weight};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::State;
+use super::{KeyRouting, State};
 
 const FORMAT: u32 = 1;
 
@@ -27,6 +28,8 @@ struct StoredState {
     table_rows: BTreeMap<String, usize>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     waiting_files: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    key_routing: KeyRouting,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -39,6 +42,8 @@ struct StoredList {
     epsilon_ppm: u32,
     backends: BTreeMap<String, StoredShare>,
     waiting: Vec<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    addresses: BTreeMap<String, SocketAddr>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -55,6 +60,7 @@ pub(super) fn encode(state: &State) -> String {
         lists,
         table_rows: state.table_rows.clone(),
         waiting_files: state.waiting_files.clone(),
+        key_routing: state.key_routing.clone(),
     };
     let document = Document { format: FORMAT, checksum: state.checksum(), state };
     serde_json::to_string_pretty(&document).expect("all keys are strings") + "\n"
@@ -75,7 +81,12 @@ pub(super) fn decode(text: &str) -> Result<State, String> {
     for (section, list) in state.lists {
         lists.insert(section, list.into_list()?);
     }
-    Ok(State { lists, table_rows: state.table_rows, waiting_files: state.waiting_files })
+    Ok(State {
+        lists,
+        table_rows: state.table_rows,
+        waiting_files: state.waiting_files,
+        key_routing: state.key_routing,
+    })
 }
 
 impl StoredState {
@@ -85,7 +96,7 @@ impl StoredState {
 }
 
 impl StoredList {
-    fn of(CommittedList { layout, waiting }: &CommittedList) -> Self {
+    fn of(CommittedList { layout, waiting, addresses }: &CommittedList) -> Self {
         let settings = &layout.settings;
         let backends = layout.backends.iter().map(|(id, share)| (id.to_string(), StoredShare::of(share)));
         Self {
@@ -97,6 +108,7 @@ impl StoredList {
             epsilon_ppm: settings.epsilon_ppm,
             backends: backends.collect(),
             waiting: waiting.iter().map(ToString::to_string).collect(),
+            addresses: addresses.iter().map(|(id, address)| (id.to_string(), *address)).collect(),
         }
     }
 
@@ -115,7 +127,11 @@ impl StoredList {
             backends.insert(parse(&id)?, share.into_share()?);
         }
         let waiting = self.waiting.iter().map(|id| parse(id)).collect::<Result<_, _>>()?;
-        Ok(CommittedList { layout: Layout { settings, backends }, waiting })
+        let mut addresses = BTreeMap::new();
+        for (id, address) in self.addresses {
+            addresses.insert(parse(&id)?, address);
+        }
+        Ok(CommittedList { layout: Layout { settings, backends }, waiting, addresses })
     }
 }
 

@@ -16,19 +16,31 @@ fn committed_list() -> CommittedList {
     };
     let settings = ClusterSettings::new("files".parse().unwrap(), PartitionCount::new(1_024).unwrap());
     let backends = BTreeMap::from([("dav-1".parse().unwrap(), share), ("dav-2".parse().unwrap(), other)]);
-    CommittedList { layout: Layout { settings, backends }, waiting: ["dav-3".parse().unwrap()].into() }
+    CommittedList {
+        layout: Layout { settings, backends },
+        waiting: ["dav-3".parse().unwrap()].into(),
+        addresses: [("dav-1".parse().unwrap(), "10.0.0.1:80".parse().unwrap())].into(),
+    }
+}
+
+fn key_routing() -> KeyRouting {
+    [("pools.files".to_owned(), ["key: path id".to_owned()].into())].into()
 }
 
 fn filled(path: &Path) -> StateFile {
     let state = StateFile::open(path.to_owned()).unwrap();
     state.set_list("pools.files", Some(&committed_list()));
-    state.set_table_rows(BTreeMap::from([("tenants".to_owned(), 1_200)]));
+    state.set_table_rows("tenants", 1_200);
+    state.set_waiting_file("tenants", Some("tenants-00000000000000ff".to_owned()));
+    state.set_key_routing(key_routing());
     state
 }
 
 fn assert_is_filled(state: &StateFile) {
     assert_eq!(state.list("pools.files"), Some(committed_list()));
     assert_eq!(state.table_rows("tenants"), Some(1_200));
+    assert_eq!(state.waiting_file("tenants").as_deref(), Some("tenants-00000000000000ff"));
+    assert_eq!(state.key_routing(), key_routing());
 }
 
 #[tokio::test]

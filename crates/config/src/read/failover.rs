@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use ringway_proxy::{FailoverNeed, KeySource, RoutePolicy, RoutingOptions};
 
 use crate::problem::echo;
+use crate::row::{Role, Row};
 use crate::section::{Field, Section};
 use crate::settings::{BackendSettings, PoolSettings};
 
@@ -26,6 +27,16 @@ pub(super) fn read(list: &Section<'_>) -> Option<bool> {
     let because = "with `true`, other backends serve a key while its owner fails, and a changed list moves keys at once";
     list.flag("failover", &mut has_failover, because);
     list.has("", "failover").then_some(has_failover)
+}
+
+pub(super) fn confirm_row() -> Row<()> {
+    Row::read_by_caller("confirm")
+        .doc("Lets the proxy take a file that changes a route's `key`, a table's lookup or `unlisted`, or the name of a \
+              pool or table, although a pool has no `failover`. The refusal of such a file prints the value. It \
+              confirms no other change. Default none.")
+        .example("keys-0123456789abcdef")
+        .commented_out()
+        .only(Role::Proxy)
 }
 
 /// Decides about the failover of `backends`, once all routes are read.

@@ -66,8 +66,8 @@ const COMMON_KEYS: [&str; 11] = [
     "edge",
     "access_log",
 ];
-const PROXY_KEYS: [&str; 9] =
-    ["router", "routes", "front_door", "outlier", "tls", "backends", "pools", "tables", "tracing"];
+const PROXY_KEYS: [&str; 10] =
+    ["router", "routes", "front_door", "outlier", "tls", "backends", "pools", "tables", "tracing", "confirm"];
 const KV_KEYS: [&str; 4] = ["node", "store", "ownership", "tls"];
 
 /// The sections that rows declare, in the order of the reference.
@@ -88,6 +88,7 @@ pub(crate) fn describe(role: Role) -> Vec<Described> {
         with_defaults(&routing::outlier_rows(), role),
         with_defaults(&routing::headers_rows(), role),
         with_defaults(&routing::trusted_row(), role),
+        with_defaults(&failover::confirm_row(), role),
         with_defaults(&edge::rows(), role),
         with_defaults(&access_log::rows(), role),
         with_defaults(&tracing::rows(), role),
@@ -208,6 +209,7 @@ fn proxy(root: &Section<'_>, environment: Environment<'_>) -> Option<Config> {
     };
     let tables = tables::read(root);
     let tracing = tracing::read(root, environment);
+    let confirmed_digest = root.text("confirm").map(|(digest, _)| digest.to_owned());
     let has_only_redis = has_pools_only && pools::are_all_redis(root);
     let mut route_items = Vec::new();
     if !has_only_redis || root.has("", "routes") {
@@ -260,6 +262,7 @@ fn proxy(root: &Section<'_>, environment: Environment<'_>) -> Option<Config> {
         tables,
         has_pools_only,
         tracing,
+        confirmed_digest,
     })))
 }
 

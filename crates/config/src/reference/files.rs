@@ -14,7 +14,7 @@ const PROXY_INTRODUCTION: &str = "\
 Every setting of a proxy (`ringway proxy FILE`), with its default where it has one. A setting left out keeps its \
 default; the short file to start from is config/proxy.yaml. Check any file with `ringway check FILE`.
 `ringway reload` applies changes of routes, front_door, pools, tables, upstream, retry_budget, hold, outlier, \
-headers (except the pseudonym), trusted, tracing, tls and backends to a running proxy. Changes of other settings need a restart, and the command names them.";
+headers (except the pseudonym), trusted, tracing, tls, confirm and backends to a running proxy. Other changes need a restart, and the command names them.";
 
 const NODE_INTRODUCTION: &str = "\
 Every setting of a storage node (`ringway kv FILE`), with its default where it has one. A setting left out keeps its \

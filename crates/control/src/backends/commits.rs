@@ -8,10 +8,11 @@
 //! | has a change that moves no key, such as a new address | it is committed |
 //! | has any other change | the committed layout stays, with the list's addresses; the change is pending |
 //! | lacks a committed backend | that backend is down, and keeps its keys |
-//! | has no known name, after a start | it is the first list of a new pool |
+//! | has no known name or address, after a start | it is the first list of a new pool |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::SocketAddr;
 
 use ringway_topology::{ClusterSettings, NodeId};
 
@@ -44,6 +45,20 @@ pub struct CommittedList {
     pub layout: Layout,
     /// The names that have waited for a commit. A list with only such names is no new pool.
     pub waiting: BTreeSet<NodeId>,
+    /// The last known address of each backend in `layout`. A list with such an address is no new pool either.
+    pub addresses: BTreeMap<NodeId, SocketAddr>,
+}
+
+impl CommittedList {
+    /// Whether the list has a known name, or a known address under another name.
+    fn knows_any(&self, listed: &BTreeMap<NodeId, Backend>) -> bool {
+        let addresses: BTreeSet<_> = self.addresses.values().collect();
+        listed.iter().any(|(id, backend)| {
+            self.layout.backends.contains_key(id)
+                || self.waiting.contains(id)
+                || addresses.contains(&backend.address)
+        })
+    }
 }
 
 /// A change that waits for a commit.
@@ -124,10 +139,7 @@ impl Commits {
     /// The list would be the first one, and does not place every backend.
     pub(super) fn follow(&mut self, list: Vec<Backend>, rule: OwnerChanges) -> Result<(), String> {
         let listed: BTreeMap<_, _> = list.into_iter().map(|backend| (backend.id.clone(), backend)).collect();
-        let is_new_pool = |committed: &CommittedList| {
-            let is_known = |id| committed.layout.backends.contains_key(id) || committed.waiting.contains(id);
-            self.is_unconfirmed && !listed.keys().any(is_known)
-        };
+        let is_new_pool = |committed: &CommittedList| self.is_unconfirmed && !committed.knows_any(&listed);
         let known = self.committed.as_ref().filter(|committed| !is_new_pool(committed));
         let desired = desired_layout(&self.desired_settings, &listed, known.map(|it| &it.layout))?;
         let change = match known {
@@ -137,7 +149,8 @@ impl Commits {
         self.is_unconfirmed = false;
         self.listed = listed;
         match (change, &mut self.committed) {
-            (Some(change), Some(CommittedList { layout, waiting })) => {
+            (Some(change), Some(CommittedList { layout, waiting, addresses })) => {
+                *addresses = addresses_of(layout, &self.listed, addresses);
                 let joining = desired.backends.keys().filter(|id| !layout.backends.contains_key(id));
                 let room = BACKENDS_MAX.saturating_sub(waiting.len());
                 waiting.extend(joining.take(room).cloned());
@@ -163,7 +176,10 @@ impl Commits {
     pub(super) fn committed_with(&self, layout: Layout) -> CommittedList {
         let waiting = self.committed.iter().flat_map(|committed| &committed.waiting);
         let waiting = waiting.filter(|id| !layout.backends.contains_key(id)).cloned().collect();
-        CommittedList { layout, waiting }
+        let no_addresses = BTreeMap::new();
+        let former = self.committed.as_ref().map_or(&no_addresses, |committed| &committed.addresses);
+        let addresses = addresses_of(&layout, &self.listed, former);
+        CommittedList { layout, waiting, addresses }
     }
 
     /// The committed backends, with the addresses of the last list. `in_use` finds a backend of the present map.
@@ -208,6 +224,19 @@ impl Commits {
         let changes = committed.changes_to(desired);
         (moved_ppm > 0).then(|| PendingChange { digest: desired.digest(), changes, moved_ppm, missing })
     }
+}
+
+/// The address of each backend of a layout: the listed one, or else the former one.
+fn addresses_of(
+    layout: &Layout,
+    listed: &BTreeMap<NodeId, Backend>,
+    former: &BTreeMap<NodeId, SocketAddr>,
+) -> BTreeMap<NodeId, SocketAddr> {
+    let address = |id: &NodeId| match listed.get(id) {
+        Some(backend) if backend.address != Backend::NO_ADDRESS => Some(backend.address),
+        _ => former.get(id).copied(),
+    };
+    layout.backends.keys().filter_map(|id| Some((id.clone(), address(id)?))).collect()
 }
 
 /// The layout of a list. A backend that the list does not place keeps its committed share, if it has one.

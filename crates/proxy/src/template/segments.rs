@@ -171,6 +171,10 @@ impl Template {
         self.names_in_order().any(|name| name == segment)
     }
 
+    pub(super) fn names_rest(&self, name: &str) -> bool {
+        matches!(&self.end, TemplateEnd::Named(rest) if rest == name)
+    }
+
     /// Whether this template matches every path that `other` matches.
     pub(super) fn covers(&self, other: &Self) -> bool {
         let (segments, other_segments) = (&self.segments, &other.segments);

@@ -130,6 +130,7 @@ pub(super) fn proxy(
         tables: BTreeMap::new(),
         has_pools_only: false,
         tracing: None,
+        confirmed_digest: None,
     })
 }
 

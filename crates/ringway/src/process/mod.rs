@@ -8,6 +8,7 @@ pub(crate) mod certificates;
 mod check_tls;
 mod cluster;
 mod cpu_wait;
+mod key_routing;
 pub(crate) mod kv;
 pub(crate) mod limits;
 mod links;

@@ -27,6 +27,7 @@ use super::certificates::Certificates;
 use super::check_tls::{self, DataPlane};
 use super::cluster::{FollowedCluster, RouterIdentity, start_router};
 use super::control_metrics::{self, ObservedList};
+use super::key_routing::DesiredKeyRouting;
 use super::passwords::PasswordFiles;
 use super::pools::{PoolContext, Pools, first_lists_read, names_for_http};
 use super::redis::RedisPools;
@@ -90,6 +91,11 @@ pub(crate) async fn start(
         }
     }
     super::state::keep_committed_lists(&state, &mut config).map_err(anyhow::Error::msg)?;
+    let mut key_routing = state.key_routing();
+    if file.is_some() {
+        key_routing = DesiredKeyRouting::of(&config).follow(key_routing).map_err(anyhow::Error::msg)?;
+    }
+    let first_lists = super::state::sections_without_committed_list(&state, &config);
     let ProxyConfig {
         cluster: settings,
         router,
@@ -105,6 +111,7 @@ pub(crate) async fn start(
         tables,
         has_pools_only,
         tracing,
+        confirmed_digest: _,
     } = config;
     let id = router.id.or_else(|| inheritance.as_ref()?.id.parse().ok()).map_or_else(random_router_id, Ok)?;
     let admin = Admin::bind(listen.admin, &admin).await?;
@@ -184,6 +191,7 @@ pub(crate) async fn start(
             result = old.baseline.wait_until_met(baseline) => result?,
             error = cluster.failure() => return Err(error),
         }
+        old.baseline.check_first_lists(&baseline(), &first_lists)?;
     }
     let restarts = RestartStatus::new(events.events.clone(), old_processes.clone(), &metrics)?;
     observe_lists(&metrics, &cluster, &followed_pools, Arc::clone(&data_plane))?;
@@ -217,6 +225,7 @@ pub(crate) async fn start(
             return Err(error);
         }
     };
+    state.set_key_routing(key_routing);
     state.save().await;
     tokio::spawn(super::state::keep_saved(state.clone(), Arc::downgrade(&followed_tables)));
     redis.set_addresses(&proxy);

@@ -18,13 +18,14 @@ use ringway_topology::Algorithm;
 use tokio::runtime::Handle;
 
 use super::certificates::Certificates;
+use super::key_routing::DesiredKeyRouting;
 use super::pools::{PoolReply, Pools, names_for_http};
 use super::reload_counts::ReloadCounts;
 use super::span_exporter::SpanExporter;
 use super::tables::Tables;
 
 /// The sections whose changes a reload applies (*live* sections). Changes in all other sections need a restart.
-const RELOADABLE_SECTIONS: [&str; 13] = [
+const RELOADABLE_SECTIONS: [&str; 14] = [
     "routes",
     "front_door",
     "upstream",
@@ -38,6 +39,7 @@ const RELOADABLE_SECTIONS: [&str; 13] = [
     "pools",
     "tables",
     "tracing",
+    "confirm",
 ];
 /// Settings in [`RELOADABLE_SECTIONS`] sections whose changes need a restart nevertheless.
 const RESTART_SETTINGS: [&str; 1] = ["headers.pseudonym"];
@@ -153,7 +155,9 @@ impl Reloader {
             )
             .into());
         };
-        super::state::keep_committed_lists(self.parts.pools.state_file(), &mut config)?;
+        let state = self.parts.pools.state_file();
+        super::state::keep_committed_lists(state, &mut config)?;
+        let key_routing = DesiredKeyRouting::of(&config).follow(state.key_routing())?;
         let ProxyConfig {
             cluster, mut proxy, backends, group, pools, tables, has_pools_only, tracing, ..
         } = *config;
@@ -232,6 +236,7 @@ impl Reloader {
                 .proxy
                 .reload(proxy.routing, proxy.edge.tls.as_ref())
                 .map_err(|error| error.to_string())?;
+            state.set_key_routing(key_routing);
             self.parts.tables.set(tables);
             self.parts.spans.set(tracing);
             self.parts.pools.redis().describe_reload(&pools, &mut changed, &mut warnings);
@@ -266,14 +271,14 @@ impl Reloader {
         Ok(ReloadView { changed, needs_restart, warnings, needs_commit })
     }
 
-    /// A warning for each list of HTTP backends that is not in use before a commit.
+    /// A warning for each list of HTTP backends and each new table that is not in use before a commit.
     fn pending_changes(&self) -> Vec<String> {
         let of_backends = self.parts.backends.as_ref().and_then(BackendsReloader::pending_change);
         let of_backends = of_backends.map(|change| ("backends".to_owned(), change));
         let of_pools = self.parts.pools.pending_changes().into_iter();
         let of_pools = of_pools.map(|(name, change)| (format!("pools.{name}"), change));
         let warning = |(section, change)| format!("{section}: {}", ListProtocol::finding(&change));
-        of_backends.into_iter().chain(of_pools).map(warning).collect()
+        of_backends.into_iter().chain(of_pools).map(warning).chain(self.parts.tables.without_rows()).collect()
     }
 
     /// Whether the file turns TLS off for a source that may give no list. The former backends would then stay in use.

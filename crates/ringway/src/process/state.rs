@@ -79,6 +79,15 @@ pub(super) fn keep_committed_lists(state: &StateFile, config: &mut ProxyConfig) 
     Ok(())
 }
 
+/// The sections of the lists whose owners change only by a commit, and whose first list is yet to come.
+pub(super) fn sections_without_committed_list(state: &StateFile, config: &ProxyConfig) -> Vec<String> {
+    let of_backends = config.backends.iter().map(|list| ("backends".to_owned(), list));
+    let of_pools = config.pools.iter().map(|(name, pool)| (pools::section(name), &pool.backends));
+    let with_commits =
+        of_backends.chain(of_pools).filter(|(_, list)| list.owner_changes == OwnerChanges::ByCommit);
+    with_commits.map(|(section, _)| section).filter(|section| state.list(section).is_none()).collect()
+}
+
 /// The warning about a file that lacks the latest changes.
 pub(super) fn finding(state: &StateFile) -> Option<Finding> {
     let fault = format!(

@@ -134,6 +134,20 @@ impl Baseline {
         Ok(())
     }
 
+    /// Fails if one of these lists has other owners in the new process. That process would commit the list unasked.
+    pub(crate) fn check_first_lists(&self, new: &Self, parts: &[String]) -> anyhow::Result<()> {
+        for part in parts {
+            let (Some(before), Some(after)) = (self.lists.get(part), new.lists.get(part)) else { continue };
+            if let Some(name) = before.owners().symmetric_difference(&after.owners()).next() {
+                bail!(
+                    "keys would move, and their data would not: `{part}` has no failover in the new process, and {name} joins \
+                     or leaves. Restart with the list that is in use, and change it afterwards. Caches need `failover: true`"
+                );
+            }
+        }
+        Ok(())
+    }
+
     fn add_list(&mut self, part: &str, view: &ClusterView, map: &Map) {
         self.parts.insert(part.to_owned(), reason(&view.readiness));
         let Some(list) = &view.backends else { return };
@@ -156,13 +170,16 @@ impl Baseline {
 }
 
 impl List {
+    fn owners(&self) -> BTreeSet<&String> {
+        self.backends.iter().filter(|(_, has_keys)| **has_keys).map(|(name, _)| name).collect()
+    }
+
     /// An owner of keys that `new` lacks, for whatever cause but the configuration file.
     fn first_owner_lost_in(&self, new: &Self) -> Option<&String> {
         let is_removed = |name| {
             new.source != self.source || (new.source.ends_with(".list") && !new.unresolved.contains(name))
         };
-        let mut owners = self.backends.iter().filter(|(_, has_keys)| **has_keys).map(|(name, _)| name);
-        owners.find(|name| !new.backends.contains_key(*name) && !is_removed(*name))
+        self.owners().into_iter().find(|name| !new.backends.contains_key(*name) && !is_removed(*name))
     }
 }
 

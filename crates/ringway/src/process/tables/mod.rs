@@ -100,16 +100,23 @@ impl Tables {
 
     /// Gives the state the present number of rows and the waiting file of each table. A table without rows in use keeps its last number.
     pub(super) fn record_rows(&self) {
-        let rows = |(name, table): (&String, &RunningTable)| {
-            let rows = if table.is_read() { Some(table.rows()) } else { self.state.table_rows(name) };
-            Some((name.clone(), rows?))
-        };
+        for (name, table) in self.running().iter() {
+            if has_comparable_rows(&table.settings) && table.is_read() {
+                self.state.set_table_rows(name, table.rows());
+            }
+            if let TableFollower::File(file) = &table.follower {
+                self.state.set_waiting_file(name, file.status().waiting);
+            }
+        }
+    }
+
+    /// A warning for each table whose first rows wait for a commit.
+    pub(super) fn without_rows(&self) -> Vec<String> {
         let running = self.running();
-        let counted = running.iter().filter(|(_, table)| has_comparable_rows(&table.settings));
-        self.state.set_table_rows(counted.filter_map(rows).collect());
-        let files = running.iter().filter(|(_, table)| matches!(table.follower, TableFollower::File(_)));
-        let waiting = files.filter_map(|(name, table)| Some((name.clone(), table.status().waiting?)));
-        self.state.set_waiting_files(waiting.collect());
+        let waiting = running.iter().filter(|(_, table)| table.awaits_first_commit());
+        waiting
+            .filter_map(|(name, table)| Some(format!("tables.{name}: {}", table.status().problem?)))
+            .collect()
     }
 
     /// The number of rows that a table's first rows are compared with. A reload compares with the table in use instead.
@@ -371,6 +378,10 @@ impl RunningTable {
         self.source().table().version() != Version::default()
     }
 
+    fn awaits_first_commit(&self) -> bool {
+        !self.is_read() && self.status().waiting.is_some()
+    }
+
     /// Number of rows in use, or of keys whose pool a directory has named.
     fn rows(&self) -> usize {
         self.source().directory().map_or_else(|| self.source().table().len(), Directory::known_keys)
@@ -394,6 +405,10 @@ impl RunningTable {
             return Some(format!("{hold}; reload after that move"));
         }
         if self.source().directory().is_some() {
+            return None;
+        }
+        // Only a table in use can get its commit.
+        if in_use.is_none() && self.awaits_first_commit() {
             return None;
         }
         if !self.is_read() {
