@@ -11,7 +11,12 @@ mod table;
 #[expect(unreachable_pub, reason = "the crate exports these items")]
 mod redis_table;
 
+#[path = "src/store_table.rs"]
+#[expect(unreachable_pub, reason = "the crate exports these items")]
+mod store_table;
+
 use redis_table::RedisMutant;
+use store_table::StoreMutant;
 use table::{Edit, INVARIANTS, Mutant};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -33,6 +38,14 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let name = format!("{mutant:?}");
         for edit in mutant.edits() {
             make(edit, &redis, &name, &format!("crate::RedisMutant::{name}.is_on()"))?;
+        }
+    }
+    let stores = Path::new(&out).join("store-moves");
+    copy_module("originals/store-moves/lib.rs", &stores, "crate::store_moves::")?;
+    for mutant in StoreMutant::ALL {
+        let name = format!("{mutant:?}");
+        for edit in mutant.edits() {
+            make(edit, &stores, &name, &format!("crate::StoreMutant::{name}.is_on()"))?;
         }
     }
     Ok(())

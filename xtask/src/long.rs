@@ -48,6 +48,8 @@ const MIXTURES: u64 = 10_000;
 const REDIS_SEEDS: u64 = 10_000;
 /// Number of simulated schedules of companions.
 const COMPANION_SEEDS: u64 = 5_000;
+/// Number of schedules that `store-seeds` simulates.
+const STORE_SEEDS: u64 = 20_000;
 /// Number of generated requests that `spellings` sends.
 const SPELLINGS: u32 = 100_000;
 /// Number of generated files that `access-rules` judges requests by.
@@ -113,6 +115,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "store-clients" => store_clients(None),
         "tracing" => tracing(),
         "companions" => companions(),
+        "store-seeds" => store_seeds(),
         "spellings" => moving_in("spellings", ("RINGWAY_SPELLINGS", SPELLINGS)),
         "access-rules" => access_rules(),
         "rooms" => moving_in("many_rooms", ("RINGWAY_ROOMS", ROOMS)),
@@ -181,6 +184,7 @@ fn unknown(problem: &str) -> Result<()> {
          redis-faults real servers, sentinels and a cluster through failovers, crashes and cuts, under an audit\n  \
          zones        local and fresh reads with Valkey in three zones, beside Envoy; the loss of a zone; needs micromamba\n  \
          redis-moves  100 real moves of keys while servers and proxies are killed; one beside `redis-cli --cluster rebalance`\n  \
+         store-seeds  {STORE_SEEDS} simulated schedules of companions that move the values of unchanged stores\n  \
          redis-seeds  {REDIS_SEEDS} simulated schedules of two proxies in front of Redis, with moves, and with readers\n  \
          companions   100 companions: the time of a join, memory and CPU time; {COMPANION_SEEDS} simulated schedules\n  \
          busy-servers warm caches and waits with `busy`, beside HAProxy and Envoy; keys from the bodies of `openai`\n  \
@@ -479,6 +483,13 @@ fn companions() -> Result<()> {
     run_tests("release", &ALL_PROCESSES, &["announce::many", "--ignored", "--nocapture"], &[])?;
     sim::seeds("announce", COMPANION_SEEDS)?;
     sim::seeds("autoscaler", COMPANION_SEEDS)
+}
+
+/// Simulates moves between unchanged stores. The profile `test` optimises the simulator, and keeps its assertions.
+fn store_seeds() -> Result<()> {
+    let seeds = STORE_SEEDS.to_string();
+    let options = ["store_moves_keep_every_invariant", "--nocapture"];
+    run_tests("test", &["ringway-sim", "--lib"], &options, &[("RINGWAY_STORE_SEEDS", &seeds)])
 }
 
 /// Measures `busy` beside other proxies. The servers' waits are far longer than a proxy's, so any build will do.

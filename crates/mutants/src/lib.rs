@@ -16,6 +16,7 @@
 //! | `ringway-ownership` | the root of this crate, which the simulator's unit tests name `ringway_ownership` | [`Mutant`] |
 //! | `ringway_table::row_move` | the module `row_move` | [`Mutant`] |
 //! | `ringway-redis-core` | the module `redis` | [`RedisMutant`] |
+//! | `ringway-store-moves` | the module `store_moves` | [`StoreMutant`] |
 //!
 //! # Why a copy
 //!
@@ -41,17 +42,26 @@ pub mod redis {
     include!(concat!(env!("OUT_DIR"), "/redis-core/lib.rs"));
 }
 
+/// The copy of `ringway-store-moves`.
+#[cfg(not(any(test, doc)))]
+pub mod store_moves {
+    include!(concat!(env!("OUT_DIR"), "/store-moves/lib.rs"));
+}
+
 mod redis_table;
+mod store_table;
 mod table;
 
 use std::cell::Cell;
 
 pub use redis_table::RedisMutant;
+pub use store_table::StoreMutant;
 pub use table::{Edit, INVARIANTS, Mutant};
 
 thread_local! {
     static ON: Cell<Option<Mutant>> = const { Cell::new(None) };
     static REDIS_ON: Cell<Option<RedisMutant>> = const { Cell::new(None) };
+    static STORE_ON: Cell<Option<StoreMutant>> = const { Cell::new(None) };
 }
 
 /// Runs `run` with a mutant switched on in this thread, or with none.
@@ -92,5 +102,18 @@ impl RedisMutant {
     #[must_use]
     pub fn is_on(self) -> bool {
         REDIS_ON.get() == Some(self)
+    }
+}
+
+impl StoreMutant {
+    /// Switches a mutant on in this thread, in place of any other one.
+    pub fn switch_on(mutant: Option<Self>) {
+        STORE_ON.set(mutant);
+    }
+
+    /// Whether this mutant is switched on in this thread.
+    #[must_use]
+    pub fn is_on(self) -> bool {
+        STORE_ON.get() == Some(self)
     }
 }

@@ -14,9 +14,10 @@
 //! - [`companions`] runs the group in which ordinary servers are announced.
 //! - [`sweep`] runs many seeds in parallel.
 //!
-//! Four modules exist only in the unit tests. `mutants` checks that every rule of the ownership protocol is needed.
+//! Five modules exist only in the unit tests. `mutants` checks that every rule of the ownership protocol is needed.
 //! `script` is the language of schedules written by hand, and `directed` contains these schedules: one for each bug
-//! that random schedules rarely find. `set_back` sets disks back to snapshots.
+//! that random schedules rarely find. `set_back` sets disks back to snapshots. `store_moves` runs companions that move
+//! the values of unchanged stores.
 //!
 //! # Invariants
 //! - All randomness comes from the seed ([`rng`]), and nothing depends on hash order, threads or the real clock.
@@ -87,6 +88,8 @@ pub mod script;
 mod set_back;
 pub mod show;
 pub mod store;
+#[cfg(test)]
+mod store_moves;
 pub mod story;
 pub mod sweep;
 pub mod trace;

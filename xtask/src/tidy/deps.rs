@@ -82,6 +82,7 @@ const RULES: &[Rule] = &[
         &["ringway-base", "ringway-codec", "ringway-topology"],
         &[ERRORS, HASH, RINGS, SNAPSHOT],
     ),
+    pure("ringway-store-moves", &["ringway-base", "ringway-topology"], &[ERRORS, HASH, RINGS, SNAPSHOT]),
     // `ringway-control` only re-exports `row_move` of `ringway-table`.
     pure(
         "ringway-control",
@@ -110,7 +111,8 @@ const RULES: &[Rule] = &[
         ],
         &[ERRORS, HASH, RINGS, SNAPSHOT, AEAD, REDIS, SPELLING],
     ),
-    // For tests: changed copies of `ringway-ownership`, `ringway-redis-core` and `row_move` of `ringway-table`.
+    // For tests: changed copies of `ringway-ownership`, `ringway-redis-core`, `ringway-store-moves` and `row_move` of
+    // `ringway-table`.
     pure(
         "ringway-mutants",
         &[

@@ -7,7 +7,15 @@ use super::ProjectFile;
 const SPREAD_PACKAGES: [(&str, &[&str]); 3] = [
     ("crates/http/", &["crates/net/src/tls/self_signed.rs"]),
     ("crates/ringway/", &["examples/", "tests/"]),
-    ("crates/mutants/", &["crates/ownership/src/", "crates/table/src/row_move/", "crates/redis-core/src/"]),
+    (
+        "crates/mutants/",
+        &[
+            "crates/ownership/src/",
+            "crates/table/src/row_move/",
+            "crates/redis-core/src/",
+            "crates/store-moves/src/",
+        ],
+    ),
 ];
 
 pub(super) fn problems(files: &[ProjectFile]) -> Vec<String> {
