@@ -115,6 +115,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "store-clients" => store_clients(None),
         "tracing" => tracing(),
         "companions" => companions(),
+        "stores" => stores(),
         "store-seeds" => store_seeds(),
         "spellings" => moving_in("spellings", ("RINGWAY_SPELLINGS", SPELLINGS)),
         "access-rules" => access_rules(),
@@ -184,6 +185,7 @@ fn unknown(problem: &str) -> Result<()> {
          redis-faults real servers, sentinels and a cluster through failovers, crashes and cuts, under an audit\n  \
          zones        local and fresh reads with Valkey in three zones, beside Envoy; the loss of a zone; needs micromamba\n  \
          redis-moves  100 real moves of keys while servers and proxies are killed; one beside `redis-cli --cluster rebalance`\n  \
+         stores       values are listed, copied and deleted at nginx, rclone and SeaweedFS; needs micromamba\n  \
          store-seeds  {STORE_SEEDS} simulated schedules of companions that move the values of unchanged stores\n  \
          redis-seeds  {REDIS_SEEDS} simulated schedules of two proxies in front of Redis, with moves, and with readers\n  \
          companions   100 companions: the time of a join, memory and CPU time; {COMPANION_SEEDS} simulated schedules\n  \
@@ -483,6 +485,16 @@ fn companions() -> Result<()> {
     run_tests("release", &ALL_PROCESSES, &["announce::many", "--ignored", "--nocapture"], &[])?;
     sim::seeds("announce", COMPANION_SEEDS)?;
     sim::seeds("autoscaler", COMPANION_SEEDS)
+}
+
+/// Runs the tests of each kind of store, also those with servers from conda-forge.
+fn stores() -> Result<()> {
+    tools::quick_test_tools()?;
+    let weed = tools::conda_program("seaweedfs=4", "weed")?;
+    let rclone = tools::conda_program("rclone=1", "rclone")?;
+    let [weed, rclone] = [&weed, &rclone].map(|program| program.to_string_lossy());
+    let variables = [("RINGWAY_WEED", &*weed), ("RINGWAY_RCLONE", &*rclone)];
+    run_tests("test", &["ringway-stores", "--test", "servers"], &["--include-ignored"], &variables)
 }
 
 /// Simulates moves between unchanged stores. The profile `test` optimises the simulator, and keeps its assertions.

@@ -31,6 +31,17 @@ pub(crate) fn nginx() -> Result<()> {
     install_unpacked("nginx", &["-v"])
 }
 
+/// Puts the module that lets Debian's nginx list its files on the tools' path, where the tests look for it.
+pub(crate) fn nginx_webdav() -> Result<()> {
+    const PACKAGE: &str = "libnginx-mod-http-dav-ext";
+    const MODULE: &str = "ngx_http_dav_ext_module.so";
+    tools::install_missing(&[("sh", &["-c", "/sbin/ldconfig -p | grep -q libxml2"], &["libxml2"])])?;
+    if tools::bin_dir()?.join(MODULE).exists() {
+        return Ok(());
+    }
+    tools::unpack_debian(PACKAGE, &format!("usr/lib/nginx/modules/{MODULE}"))
+}
+
 /// Installs Debian's HAProxy. Fails if the package cannot be downloaded, or the program does not run on this machine.
 pub(crate) fn haproxy() -> Result<()> {
     install_unpacked("haproxy", &["-v"])

@@ -196,7 +196,8 @@ pub(crate) fn quick_test_tools() -> Result<()> {
     unpacked("etcd", "etcd-server")?;
     redis::install_server()?;
     package::install_checkers()?;
-    proxies::install_ring_proxies()
+    proxies::install_ring_proxies()?;
+    proxies::nginx_webdav()
 }
 
 /// The first interpreter that has [`PYTHON_MODULES`]. A version manager's `python3` may hide the system's interpreter,

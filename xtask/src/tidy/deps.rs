@@ -129,6 +129,7 @@ const RULES: &[Rule] = &[
     ),
     shell("ringway-member", &["ringway-codec", "ringway-control", "ringway-gossip", "ringway-topology"]),
     shell("ringway-client", &[]),
+    shell("ringway-stores", &["ringway-client"]),
     // `ringway-backends` uses only the clock of `ringway-member`.
     shell(
         "ringway-backends",

@@ -12,8 +12,16 @@ use crate::run::{self, root};
 /// The platforms that ringway is built for.
 const TARGETS: [&str; 2] = ["x86_64-unknown-linux-gnu", "aarch64-unknown-linux-gnu"];
 
-const LICENCES: [&str; 7] =
-    ["Apache-2.0", "Apache-2.0 WITH LLVM-exception", "BSD-3-Clause", "BSL-1.0", "ISC", "MIT", "Unicode-3.0"];
+const LICENCES: [&str; 8] = [
+    "Apache-2.0",
+    "Apache-2.0 WITH LLVM-exception",
+    "BSD-2-Clause",
+    "BSD-3-Clause",
+    "BSL-1.0",
+    "ISC",
+    "MIT",
+    "Unicode-3.0",
+];
 
 const ONE_CRYPTOGRAPHY: &str = "TLS is rustls on aws-lc-rs, and one cryptography library is enough";
 const BANNED: [(&str, &str); 4] = [

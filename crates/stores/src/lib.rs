@@ -1,0 +1,26 @@
+//! Lists, reads, writes and deletes the values of an HTTP store that knows nothing of ringway: a WebDAV server, an S3 server,
+//! or any server with a command that lists its paths. docs/internals/store-moves.md says what each kind can carry.
+//!
+//! A [`Store`] does the IO that the tasks of `ringway-store-moves` need at the own store. It decides nothing about partitions.
+//!
+//! # Invariants
+//! - A listing is complete, or fails. [`Store::hides_dot_names`] names the one exception.
+//! - A write succeeds only if the store then returns the same bytes and metadata.
+//! - No deletion is recursive.
+
+mod client;
+mod command;
+mod error;
+mod listing;
+mod path;
+mod s3;
+mod store;
+mod value;
+mod webdav;
+
+pub use error::StoreError;
+pub use listing::Listing;
+pub use path::StorePath;
+pub use s3::S3Options;
+pub use store::{Store, StoreKind, StoreOptions};
+pub use value::{Chunks, Fingerprint, Value};

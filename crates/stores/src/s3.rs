@@ -1,0 +1,379 @@
+//! An S3 server with path-style addresses. `/BUCKET` is a bucket, and every longer path is an object.
+
+use std::fmt;
+
+use http::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LANGUAGE, ETAG, EXPIRES, HeaderName};
+use http::{HeaderMap, Method, StatusCode};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use crate::client::{Client, Head, Response};
+use crate::error::StoreError;
+use crate::listing::Spool;
+use crate::path::StorePath;
+use crate::value::{Upload, Value};
+
+/// A signature is valid for this long. A store checks it at the beginning of a request.
+const SIGNATURE_SECONDS: u64 = 900;
+/// Largest number of parts of one upload, by the S3 API.
+const PARTS_MAX: u64 = 10_000;
+/// The settings of a bucket that no copy carries: the query, a word that the response has if the setting is in use, and its
+/// name in messages.
+const BUCKET_SETTINGS: [(&str, &str, &str); 5] = [
+    ("versioning", "<Status>", "versions"),
+    ("object-lock", "<ObjectLockEnabled>", "locks"),
+    ("policy", "Statement", "policy"),
+    ("lifecycle", "<Rule>", "lifecycle rules"),
+    ("cors", "<CORSRule>", "CORS rules"),
+];
+/// The headers of an object that has more than a copy carries, each with its name in messages.
+const OBJECT_SETTINGS: [(&str, &str); 3] = [
+    ("x-amz-tagging-count", "tags"),
+    ("x-amz-object-lock-mode", "lock"),
+    ("x-amz-object-lock-legal-hold", "lock"),
+];
+
+/// How requests to an S3 server are signed and split.
+#[derive(Clone, PartialEq, Eq)]
+pub struct S3Options {
+    /// The id of the access key.
+    pub access_key: String,
+    /// The secret of the access key.
+    pub secret_key: String,
+    /// The region in the signature.
+    pub region: String,
+    /// A longer value is written in parts of this size. The S3 API allows 5 MiB to 5 GiB.
+    pub part_bytes: u64,
+}
+
+pub(crate) struct S3<'s> {
+    pub(crate) client: &'s Client,
+    pub(crate) options: &'s S3Options,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct BucketPage {
+    buckets: Buckets,
+    continuation_token: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Buckets {
+    #[serde(rename = "Bucket", default)]
+    all: Vec<Bucket>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Bucket {
+    name: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ObjectPage {
+    #[serde(default)]
+    contents: Vec<Object>,
+    is_truncated: bool,
+    next_continuation_token: Option<String>,
+    /// Present if the server has encoded the keys, as it was asked to.
+    encoding_type: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Object {
+    key: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct NewUpload {
+    upload_id: String,
+}
+
+impl S3<'_> {
+    pub(crate) async fn list(&self, within: &StorePath, spool: &mut Spool) -> Result<(), StoreError> {
+        if *within == StorePath::root() {
+            self.list_buckets(spool).await?;
+        } else if self.exists(&bucket_of(within)).await? {
+            spool.push(&bucket_of(within)).await?;
+        }
+        while let Some(bucket) = spool.next_container(is_bucket).await? {
+            let mut token = None;
+            while let Some(page) = self.objects(&bucket, token.as_deref(), "1000").await? {
+                for path in page.paths(&bucket).filter(|path| path.is_within(within)) {
+                    spool.push(&path).await?;
+                }
+                if !page.is_truncated {
+                    break;
+                }
+                token = Some(next_token(token, page.next_continuation_token)?);
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn read(&self, path: &StorePath) -> Result<Option<Value>, StoreError> {
+        if is_bucket(path) {
+            return self.read_bucket(path).await;
+        }
+        let Some(response) = self.send(Method::GET, path, &[]).await?.found().await? else { return Ok(None) };
+        for (header, what) in OBJECT_SETTINGS {
+            if response.headers.get(header).is_some_and(|value| value != "0" && value != "OFF") {
+                return Err(StoreError::Uncopyable(path.clone(), what));
+            }
+        }
+        let is_kept = |name: &HeaderName| {
+            [CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LANGUAGE, EXPIRES].contains(name)
+        };
+        Value::of_response(path, response, is_kept).map(Some)
+    }
+
+    pub(crate) async fn write(
+        &self,
+        path: &StorePath,
+        headers: &HeaderMap,
+        (upload, length): (&mut Upload, u64),
+    ) -> Result<(), StoreError> {
+        self.create_bucket(&bucket_of(path)).await?;
+        if is_bucket(path) {
+            return Ok(());
+        }
+        if length > self.options.part_bytes {
+            return self.write_in_parts(path, headers, upload, length).await;
+        }
+        let head = self.signed(Method::PUT, path, &[], headers)?;
+        self.client.upload(head, upload, length).await?.expect_success().await
+    }
+
+    /// SeaweedFS deletes a bucket with all its objects, so only an empty one gets the request. rclone fails for a mere prefix.
+    pub(crate) async fn delete(&self, path: &StorePath) -> Result<(), StoreError> {
+        if !self.exists(path).await? {
+            return Ok(());
+        }
+        if is_bucket(path)
+            && self.objects(path, None, "1").await?.is_some_and(|page| !page.is_last_and_empty())
+        {
+            return Err(StoreError::NotEmpty(path.clone()));
+        }
+        self.send(Method::DELETE, path, &[]).await?.expect_deletion().await
+    }
+
+    async fn list_buckets(&self, spool: &mut Spool) -> Result<(), StoreError> {
+        let mut token: Option<String> = None;
+        loop {
+            let query = Vec::from_iter(token.as_deref().map(|token| ("continuation-token", token)));
+            let page: BucketPage =
+                parse(self.send(Method::GET, &StorePath::root(), &query).await?.success()?).await?;
+            for bucket in page.buckets.all {
+                spool.push(&StorePath::new(bucket.name.as_bytes())).await?;
+            }
+            if page.continuation_token.as_ref().is_none_or(String::is_empty) {
+                return Ok(());
+            }
+            token = Some(next_token(token, page.continuation_token)?);
+        }
+    }
+
+    /// `None` if the bucket does not exist.
+    async fn objects(
+        &self,
+        bucket: &StorePath,
+        token: Option<&str>,
+        count_max: &str,
+    ) -> Result<Option<ObjectPage>, StoreError> {
+        let mut query = Vec::from_iter(token.map(|token| ("continuation-token", token)));
+        query.extend([("encoding-type", "url"), ("list-type", "2"), ("max-keys", count_max)]);
+        let Some(response) = self.send(Method::GET, bucket, &query).await?.found().await? else {
+            return Ok(None);
+        };
+        parse(response).await.map(Some)
+    }
+
+    async fn exists(&self, path: &StorePath) -> Result<bool, StoreError> {
+        let Some(response) = self.send(Method::HEAD, path, &[]).await?.found().await? else {
+            return Ok(false);
+        };
+        response.bytes().await.map(|_| true)
+    }
+
+    async fn read_bucket(&self, bucket: &StorePath) -> Result<Option<Value>, StoreError> {
+        if !self.exists(bucket).await? {
+            return Ok(None);
+        }
+        for (query, sign, what) in BUCKET_SETTINGS {
+            let response = self.send(Method::GET, bucket, &[(query, "")]).await?;
+            if response.status == StatusCode::NOT_IMPLEMENTED {
+                continue;
+            }
+            let Some(response) = response.found().await? else { continue };
+            let text = String::from_utf8_lossy(&response.bytes().await?).into_owned();
+            // A server that does not know the query lists the bucket, whose keys may have any word.
+            if text.contains(sign) && !text.contains("<ListBucketResult") {
+                return Err(StoreError::Uncopyable(bucket.clone(), what));
+            }
+        }
+        Ok(Some(Value::of_bytes("")))
+    }
+
+    async fn create_bucket(&self, bucket: &StorePath) -> Result<(), StoreError> {
+        if self.exists(bucket).await? {
+            return Ok(());
+        }
+        let response = self.send(Method::PUT, bucket, &[]).await?;
+        // Another copy may just have created it.
+        if response.status == StatusCode::CONFLICT {
+            return Ok(());
+        }
+        response.expect_success().await
+    }
+
+    async fn write_in_parts(
+        &self,
+        path: &StorePath,
+        headers: &HeaderMap,
+        upload: &mut Upload,
+        length: u64,
+    ) -> Result<(), StoreError> {
+        let head = self.signed(Method::POST, path, &[("uploads", "")], headers)?;
+        let NewUpload { upload_id } = parse(self.client.send(head, "").await?.success()?).await?;
+        let result = self.send_parts(path, &upload_id, upload, length).await;
+        if result.is_err() {
+            // The parts would keep their space. The first failure is the one to report.
+            let _ = self.send(Method::DELETE, path, &[("uploadId", &upload_id)]).await;
+        }
+        result
+    }
+
+    /// The response to the completion may be 200 with an error. The check of the written value finds that.
+    async fn send_parts(
+        &self,
+        path: &StorePath,
+        id: &str,
+        upload: &mut Upload,
+        length: u64,
+    ) -> Result<(), StoreError> {
+        let part_bytes = self.options.part_bytes.max(length.div_ceil(PARTS_MAX));
+        let mut parts = String::new();
+        for at in 0..length.div_ceil(part_bytes) {
+            let number = (at + 1).to_string();
+            let head = self.signed(
+                Method::PUT,
+                path,
+                &[("partNumber", &number), ("uploadId", id)],
+                &HeaderMap::new(),
+            )?;
+            let response = self
+                .client
+                .upload(head, upload, part_bytes.min(length - at * part_bytes))
+                .await?
+                .success()?;
+            let tag = response.headers.get(ETAG).and_then(|tag| tag.to_str().ok()).unwrap_or_default();
+            let tag = quick_xml::escape::escape(tag);
+            parts += &format!("<Part><PartNumber>{number}</PartNumber><ETag>{tag}</ETag></Part>");
+            response.bytes().await?;
+        }
+        let head = self.signed(Method::POST, path, &[("uploadId", id)], &HeaderMap::new())?;
+        let body = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
+        self.client.send(head, body).await?.expect_success().await
+    }
+
+    async fn send(
+        &self,
+        method: Method,
+        path: &StorePath,
+        query: &[(&str, &str)],
+    ) -> Result<Response, StoreError> {
+        self.client.send(self.signed(method, path, query, &HeaderMap::new())?, "").await
+    }
+
+    /// A request with its signature in the query. `query` is in the order of its names.
+    fn signed(
+        &self,
+        method: Method,
+        path: &StorePath,
+        query: &[(&str, &str)],
+        headers: &HeaderMap,
+    ) -> Result<Head, StoreError> {
+        // A URL has no dot segments, so its signature would be that of another object.
+        let url = format!("http://{}{path}", self.client.address()).parse::<url::Url>().ok();
+        let url = url.filter(|url| url.path() == path.to_string());
+        let url = url.ok_or_else(|| StoreError::Uncopyable(path.clone(), "dot segments"))?;
+        let host = self.client.address().to_string();
+        let mut signed_headers = vec![("host", host.as_str())];
+        for (name, value) in headers.iter().filter(|(name, _)| name.as_str().starts_with("x-amz-")) {
+            let value = str::from_utf8(value.as_bytes());
+            signed_headers
+                .push((name.as_str(), value.map_err(|_| StoreError::Uncopyable(path.clone(), "metadata"))?));
+        }
+        signed_headers.sort_unstable();
+        let signed_method = match method {
+            Method::HEAD => rusty_s3::Method::Head,
+            Method::GET => rusty_s3::Method::Get,
+            Method::POST => rusty_s3::Method::Post,
+            Method::PUT => rusty_s3::Method::Put,
+            _ => rusty_s3::Method::Delete,
+        };
+        let S3Options { access_key, secret_key, region, .. } = self.options;
+        let url = rusty_s3::signing::sign(
+            &jiff::Timestamp::now(),
+            signed_method,
+            url,
+            access_key,
+            secret_key,
+            None,
+            region,
+            SIGNATURE_SECONDS,
+            query.iter().copied(),
+            signed_headers.into_iter(),
+        );
+        Ok(Head {
+            query: url.query().map(str::to_owned),
+            headers: headers.clone(),
+            ..Head::new(method, path)
+        })
+    }
+}
+
+impl ObjectPage {
+    fn paths(&self, bucket: &StorePath) -> impl Iterator<Item = StorePath> {
+        self.contents.iter().map(move |Object { key }| match self.encoding_type {
+            Some(_) => StorePath::from_encoded(&format!("{bucket}/{}", key.replace('+', " "))),
+            None => StorePath::new(&[bucket.as_bytes(), b"/", key.as_bytes()].concat()),
+        })
+    }
+
+    fn is_last_and_empty(&self) -> bool {
+        self.contents.is_empty() && !self.is_truncated
+    }
+}
+
+/// Shows no secret.
+impl fmt::Debug for S3Options {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("S3Options").field("access_key", &self.access_key).finish_non_exhaustive()
+    }
+}
+
+/// No object has an empty key, so servers take `/BUCKET/` for the bucket, too.
+fn is_bucket(path: &StorePath) -> bool {
+    path.with_final_slash().segments().count() == 2
+}
+
+fn bucket_of(path: &StorePath) -> StorePath {
+    StorePath::new(path.segments().next().unwrap_or_default())
+}
+
+/// Fails for a token that would repeat the page, or end the listing early.
+fn next_token(last: Option<String>, next: Option<String>) -> Result<String, StoreError> {
+    match next {
+        Some(next) if !next.is_empty() && last.as_ref() != Some(&next) => Ok(next),
+        _ => Err(StoreError::of_listing("a page says that more follows, and has no new token")),
+    }
+}
+
+async fn parse<T: DeserializeOwned>(response: Response) -> Result<T, StoreError> {
+    quick_xml::de::from_reader(&response.bytes().await?[..]).map_err(StoreError::of_listing)
+}
