@@ -36,11 +36,18 @@ fn reload_with_address(firms: &Firms, one: &FirmProxy, address: SocketAddr) {
     reload_with(firms, one, &format!("//{}", one.relay.address), &format!("//{address}"));
 }
 
-/// Replaces a text in the file of the proxy `one`.
+/// Replaces a text in the file of the proxy `one`, and confirms that keys may move.
 fn reload_with(firms: &Firms, one: &FirmProxy, old: &str, new: &str) {
     let file = firms.dir.path().join("one/proxy.yaml");
     fs::write(&file, fs::read_to_string(&file).unwrap().replace(old, new)).unwrap();
-    eventually("the reload", || run(&["reload", "--admin", &one.proxy.admin]).status.success().then_some(()));
+    eventually("the reload", || {
+        let output = run(&["reload", "--admin", &one.proxy.admin]);
+        let refusal = String::from_utf8_lossy(&output.stderr);
+        if let Some(line) = refusal.split('`').find(|part| part.starts_with("confirm: ")) {
+            fs::write(&file, format!("{line}\n{}", fs::read_to_string(&file).unwrap())).unwrap();
+        }
+        output.status.success().then_some(())
+    });
 }
 
 #[test]
