@@ -168,6 +168,20 @@ fn other_key_is_refused_by_a_reload_and_a_start_until_the_file_confirms_it() {
 }
 
 #[test]
+fn other_key_needs_no_confirmation_until_a_second_backend_is_committed() {
+    let [a, b] = ["a", "b"].map(Server::start);
+    let dir = tempfile::tempdir().unwrap();
+    let proxy = plain::in_front_of(dir.path(), &[&a], "");
+    let reload = ["reload", "--admin", &proxy.admin];
+    edit(dir.path(), "key: { path: id }", "key: { target: true }");
+    add_to_file(dir.path(), &b);
+    run_ok(&reload);
+    run_ok(&["commit", &waiting_digest(&proxy), "--admin", &proxy.admin]);
+    edit(dir.path(), "key: { target: true }", "key: { path: id }");
+    assert!(refused(&reload).contains("confirm: "));
+}
+
+#[test]
 fn hot_restart_that_ends_failover_takes_only_the_list_in_use() {
     let [a, b, c] = ["a", "b", "c"].map(Server::start);
     let dir = tempfile::tempdir().unwrap();

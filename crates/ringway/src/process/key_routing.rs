@@ -5,6 +5,7 @@
 //! |---|---|
 //! | adds a setting | it is remembered |
 //! | lacks a setting, as during maintenance | that setting stays remembered |
+//! | changes a key of a pool with failover, or with one committed backend | the new key is remembered |
 //! | lacks a remembered setting of a pool, table or route, and has a new one there | refused |
 //! | lacks a remembered pool or table, and has a new one with the same key | refused, because that may be a rename |
 
@@ -12,7 +13,7 @@ mod text;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringway_backends::{KeyRouting, OwnerChanges};
+use ringway_backends::{KeyRouting, OwnerChanges, StateFile};
 use ringway_config::ProxyConfig;
 use ringway_proxy::{PoolByKey, RoutePolicy};
 use xxhash_rust::xxh3::xxh3_64;
@@ -24,14 +25,14 @@ use super::pools;
 pub(super) struct DesiredKeyRouting {
     /// The settings of each pool without failover, and of each table and route that can lead to such a pool.
     guarded: KeyRouting,
-    /// The sections of the other pools and tables.
-    unguarded: BTreeSet<String>,
+    /// The sections whose former settings do not matter: the other pools and tables, and all with one committed backend.
+    free: BTreeSet<String>,
     /// The value of `confirm`.
     confirmed_digest: Option<String>,
 }
 
 impl DesiredKeyRouting {
-    pub(super) fn of(config: &ProxyConfig) -> Self {
+    pub(super) fn of(config: &ProxyConfig, state: &StateFile) -> Self {
         let mut desired = Self { confirmed_digest: config.confirmed_digest.clone(), ..Self::default() };
         if let Some(backends) = &config.backends {
             desired.add_section("backends".to_owned(), backends.owner_changes != OwnerChanges::AtOnce);
@@ -67,8 +68,12 @@ impl DesiredKeyRouting {
                 (None, None) => "backends".to_owned(),
             };
             // The pool's other routes may keep the former key, or have the new one already.
+            let route_section = text::route_section(route);
             if desired.guarded.contains_key(&section) {
-                desired.guarded.entry(text::route_section(route)).or_default().extend(text::of_route(route));
+                desired.guarded.entry(route_section.clone()).or_default().extend(text::of_route(route));
+            }
+            if state.list(&section).is_some_and(|list| list.layout.backends.len() == 1) {
+                desired.free.extend([section.clone(), route_section]);
             }
             desired.add_settings(&section, text::of_route(route));
         }
@@ -80,10 +85,11 @@ impl DesiredKeyRouting {
     /// # Errors
     /// The configuration may move keys, and does not confirm that. The message has the line to write.
     pub(super) fn follow(self, mut remembered: KeyRouting) -> Result<KeyRouting, String> {
-        remembered.retain(|section, _| {
-            let is_gone_route = text::is_route_section(section) && !self.guarded.contains_key(section);
-            !is_gone_route && !self.unguarded.contains(section)
-        });
+        remembered
+            .retain(|section, _| !text::is_route_section(section) || self.guarded.contains_key(section));
+        for section in &self.free {
+            remembered.entry(section.clone()).and_modify(BTreeSet::clear);
+        }
         let changes = self.changes_since(&remembered);
         if !changes.is_empty() {
             let digest = self.digest();
@@ -106,7 +112,7 @@ impl DesiredKeyRouting {
         if is_guarded {
             self.guarded.entry(section).or_default();
         } else {
-            self.unguarded.insert(section);
+            self.free.insert(section);
         }
     }
 

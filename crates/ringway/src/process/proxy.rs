@@ -93,7 +93,8 @@ pub(crate) async fn start(
     super::state::keep_committed_lists(&state, &mut config).map_err(anyhow::Error::msg)?;
     let mut key_routing = state.key_routing();
     if file.is_some() {
-        key_routing = DesiredKeyRouting::of(&config).follow(key_routing).map_err(anyhow::Error::msg)?;
+        key_routing =
+            DesiredKeyRouting::of(&config, &state).follow(key_routing).map_err(anyhow::Error::msg)?;
     }
     let first_lists = super::state::sections_without_committed_list(&state, &config);
     let ProxyConfig {

@@ -157,7 +157,7 @@ impl Reloader {
         };
         let state = self.parts.pools.state_file();
         super::state::keep_committed_lists(state, &mut config)?;
-        let key_routing = DesiredKeyRouting::of(&config).follow(state.key_routing())?;
+        let key_routing = DesiredKeyRouting::of(&config, state).follow(state.key_routing())?;
         let ProxyConfig {
             cluster, mut proxy, backends, group, pools, tables, has_pools_only, tracing, ..
         } = *config;

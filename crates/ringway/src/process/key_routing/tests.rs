@@ -19,7 +19,7 @@ const KEYS: [&str; 8] = [
 fn desired(text: &str) -> DesiredKeyRouting {
     let loaded = ringway_config::load_str("proxy.yaml", text).unwrap_or_else(|problems| panic!("{problems}"));
     let Config::Proxy(config) = loaded.config else { panic!("the file is a proxy's") };
-    DesiredKeyRouting::of(&config)
+    DesiredKeyRouting::of(&config, &StateFile::default())
 }
 
 /// The result of the last file, after all others were accepted.
