@@ -39,6 +39,7 @@ struct Shared {
     timeout: Duration,
     /// The latest one is the last.
     idle: Mutex<Vec<(Instant, Connection<Body>)>>,
+    creation: tokio::sync::Mutex<()>,
 }
 
 /// A request without its body.
@@ -65,11 +66,22 @@ impl Head {
 
 impl Client {
     pub(crate) fn new(address: SocketAddr, authorization: Option<HeaderValue>, timeout: Duration) -> Self {
-        Self(Arc::new(Shared { address, authorization, timeout, idle: Mutex::default() }))
+        Self(Arc::new(Shared {
+            address,
+            authorization,
+            timeout,
+            idle: Mutex::default(),
+            creation: tokio::sync::Mutex::default(),
+        }))
     }
 
     pub(crate) fn address(&self) -> SocketAddr {
         self.0.address
+    }
+
+    /// Lets one task at a time create collections. rclone responds 423 to the second of two concurrent `MKCOL`s.
+    pub(crate) async fn lock_creation(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.0.creation.lock().await
     }
 
     pub(crate) async fn send(&self, head: Head, body: impl Into<Bytes>) -> Result<Response, StoreError> {

@@ -118,6 +118,7 @@ async fn create_collections(client: &Client, path: &StorePath) -> Result<(), Sto
     if find(client, &innermost).await?.as_ref() == Some(&innermost) {
         return Ok(());
     }
+    let _creation = client.lock_creation().await;
     for collection in path.collections() {
         let response = client.send(Head::new(method("MKCOL"), &collection), "").await?;
         // 405 says that the collection exists.
