@@ -30,7 +30,7 @@ pub(super) struct Process {
     /// The entries of the journals that a crash loses.
     unsynced: BTreeSet<(MoveId, Path)>,
     open_tasks: BTreeSet<TaskId>,
-    /// Who waits for the response to each request.
+    /// The calling process and its task, for each request without a response.
     callers: BTreeMap<CallId, (ProcessId, TaskId)>,
     tick_at: Duration,
 }

@@ -137,7 +137,8 @@ impl Baseline {
     /// Fails if one of these lists has other owners in the new process. That process would commit the list unasked.
     pub(crate) fn check_first_lists(&self, new: &Self, parts: &[String]) -> anyhow::Result<()> {
         for part in parts {
-            let (Some(before), Some(after)) = (self.lists.get(part), new.lists.get(part)) else { continue };
+            let Some(before) = self.lists.get(part) else { continue };
+            let Some(after) = new.lists.get(part) else { continue };
             if let Some(name) = before.owners().symmetric_difference(&after.owners()).next() {
                 bail!(
                     "keys would move, and their data would not: `{part}` has no failover in the new process, and {name} joins \
