@@ -40,7 +40,7 @@ pub use context::PoolView;
 pub use io::Output;
 pub use ledger::{Claim, Ledger, Transit};
 pub use message::{CopyHeader, MoveId, Problem, Request, Response, Ticket};
-pub use mover::{Admission, Input, Progress, Start, StoreMover};
+pub use mover::{Admission, Census, Input, Progress, Start, StoreMover};
 pub use open_requests::{Access, Outcome, RequestId};
 pub use options::Options;
 pub use task::{CallId, Key, Listing, Page, Path, Scope, Task, TaskId, TaskResult};

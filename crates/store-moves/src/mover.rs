@@ -68,6 +68,19 @@ pub struct Progress {
     pub bytes_copied: u64,
 }
 
+/// The partitions of a store.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Census {
+    /// The partitions that the store owns.
+    pub owned: usize,
+    /// Those of them with another desired owner.
+    pub misplaced: usize,
+    /// The partitions that are arriving, or that the store has leftovers of.
+    pub in_transit: usize,
+    /// The listed or written paths that wait for their copy.
+    pub paths_waiting: usize,
+}
+
 /// Decides which requests a store gets, and moves its partitions to their desired owners.
 #[derive(Debug)]
 pub struct StoreMover {
@@ -187,7 +200,7 @@ impl StoreMover {
         match input {
             Input::Tick => {}
             Input::View(view) => self.follow_view(view),
-            Input::Claims(claims) => self.context.learn(&claims),
+            Input::Claims(claims) => self.learn(&claims),
             Input::Request(call, sender, request) => self.respond(call, sender, request),
             Input::Finished(task, result) => self.context.io.result = Some((task, result)),
             Input::Saved => self.context.io.finish_save(),
@@ -240,6 +253,39 @@ impl StoreMover {
         Progress { partitions_left, ..self.progress }
     }
 
+    /// Counts the partitions of the own store.
+    ///
+    /// *Cost*: a pass over all claims.
+    #[must_use]
+    pub fn census(&self) -> Census {
+        let Context { me, ledger, .. } = &self.context;
+        let mut census = Census {
+            in_transit: ledger.transits.len(),
+            paths_waiting: self.departures.values().map(Departure::paths_waiting).sum(),
+            ..Census::default()
+        };
+        for (partition, claim) in &ledger.claims {
+            if claim.owner == *me && !ledger.transits.contains_key(partition) {
+                census.owned += 1;
+                census.misplaced +=
+                    usize::from(self.context.desired_owner(*partition).is_some_and(|it| it != *me));
+            }
+        }
+        census
+    }
+
+    /// Whether the store gets the requests for its partitions.
+    #[must_use]
+    pub fn is_serving(&self) -> bool {
+        self.recovery.is_none() && self.context.marker.is_ok() && !self.context.ledger.claims.is_empty()
+    }
+
+    /// Whether only open writes keep a partition from its switch. A long write should then begin after the switch.
+    #[must_use]
+    pub fn is_about_to_switch(&self, partition: Partition) -> bool {
+        !self.context.view.is_paused && self.departures.values().any(|it| it.is_about_to_switch(partition))
+    }
+
     /// What keeps steps from going on, each with the store that the step concerns.
     #[must_use]
     pub fn problems(&self) -> Vec<(StoreId, &Problem)> {
@@ -275,6 +321,15 @@ impl StoreMover {
         }
         let claims = context.ledger.claims.iter().map(|(partition, claim)| (*partition, *claim));
         context.io.push(Output::Publish(claims.collect()));
+    }
+
+    /// The first claims are stored, so that a founder serves nothing that a restart could forget.
+    fn learn(&mut self, claims: &[(Partition, Claim)]) {
+        let are_first = self.context.ledger.claims.is_empty() && self.recovery.is_none();
+        self.context.learn(claims);
+        if are_first {
+            recovery::restore_ledger(&mut self.context);
+        }
     }
 
     fn follow_view(&mut self, view: PoolView) {
@@ -351,7 +406,8 @@ impl StoreMover {
             self.note(ended);
         }
         if let Some(canvass) = &mut self.recovery {
-            if !canvass.is_complete(&mut self.context) {
+            // A companion that knows no claim may know no member either.
+            if self.context.ledger.claims.is_empty() || !canvass.is_complete(&mut self.context) {
                 return;
             }
             self.recovery = None;

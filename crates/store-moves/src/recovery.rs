@@ -77,7 +77,7 @@ impl Canvass {
     }
 }
 
-/// Stores and publishes the claims that a completed canvass has found for the own store.
+/// Stores and publishes the claims of a companion that has had no ledger.
 pub(crate) fn restore_ledger(context: &mut Context) {
     let claims = Vec::from_iter(context.ledger.claims.iter().map(|(partition, claim)| (*partition, *claim)));
     // The ledger is also stored if it owns nothing, or the next start would find no directory again.

@@ -12,16 +12,20 @@ use crate::io::{Checks, Output};
 use crate::message::{Problem, Request};
 use crate::task::Task;
 
-/// A partition with more waiting paths is not held yet.
+/// Largest number of waiting paths in a range at the beginning of its hold. Requests wait for their copies.
 const HELD_PATHS_MAX: usize = 8;
 /// The pause after a search that has found no partition to hold is this part of a hold's step.
 const SEARCH_PAUSE_DIVISOR: u32 = 8;
+/// Stores that are always slow must still switch, at the cost of longer holds.
+const MARKER_DOUBLINGS_MAX: u32 = 3;
 
 #[derive(Debug, Default)]
 pub(super) struct Holder {
     hold: Option<Hold>,
     /// No hold begins before this time.
     next_at: Duration,
+    /// How often the time for the markers has doubled, because slow stores have missed it.
+    marker_doublings: u32,
     /// The partitions whose last hold has failed, with the time for the next one.
     postponed: BTreeMap<Partition, Duration>,
 }
@@ -33,6 +37,10 @@ struct Hold {
     until: Duration,
     /// The checks of both markers. `None` while open writes end, and the last paths are copied.
     markers: Option<Checks>,
+}
+
+pub(super) fn has_little_to_copy(copier: &Copier, partition: Partition) -> bool {
+    copier.has_listed(partition) && copier.backlog.paths_waiting_in(partition) <= HELD_PATHS_MAX
 }
 
 impl Holder {
@@ -58,13 +66,22 @@ impl Holder {
             context.open.oldest_write_in(**partition).is_some_and(|at| at + step_time < now)
         };
         let is_ready = |partition: &&Partition| {
-            copier.has_listed(**partition)
-                && copier.backlog.paths_waiting_in(**partition) <= HELD_PATHS_MAX
+            has_little_to_copy(copier, **partition)
                 && self.postponed.get(partition).is_none_or(|until| *until <= now)
                 && !has_long_write(partition)
         };
-        let range: BTreeSet<_> =
-            partitions.iter().filter(is_ready).take(context.options.range_max).copied().collect();
+        let mut range = BTreeSet::new();
+        let mut path_count = 0;
+        for partition in partitions.iter().filter(is_ready) {
+            let paths = copier.backlog.paths_waiting_in(*partition);
+            if path_count + paths <= HELD_PATHS_MAX {
+                range.insert(*partition);
+                path_count += paths;
+            }
+            if range.len() == context.options.range_max {
+                break;
+            }
+        }
         if range.is_empty() {
             self.next_at = now + step_time / SEARCH_PAUSE_DIVISOR;
             context.io.is_due(self.next_at);
@@ -91,7 +108,10 @@ impl Holder {
         };
         let verdict = match markers.poll(&mut context.io) {
             Some(verdict) => verdict,
-            None if is_overdue => Err(Problem::Failed("a marker was not read in time".to_owned())),
+            None if is_overdue => {
+                self.marker_doublings = MARKER_DOUBLINGS_MAX.min(self.marker_doublings + 1);
+                Err(Problem::Failed("a marker was not read in time".to_owned()))
+            }
             None => return Ok(BTreeSet::new()),
         };
         let range = self.release(context);
@@ -128,7 +148,7 @@ impl Holder {
         }
         let checks = [Task::CheckMarker, Task::Call(route.target, Request::Verify(Some(route.ticket)))];
         hold.range = ready;
-        hold.until = context.io.now + context.options.hold_step_time;
+        hold.until = context.io.now + context.options.hold_step_time * (1 << self.marker_doublings);
         hold.markers = Some(Checks::start(&mut context.io, checks));
     }
 }

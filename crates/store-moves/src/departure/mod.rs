@@ -64,6 +64,17 @@ impl Departure {
             .is_some_and(|range| range.contains(&partition))
     }
 
+    pub(crate) fn is_about_to_switch(&self, partition: Partition) -> bool {
+        let is_copied = |transfer: &Transfer| hold::has_little_to_copy(&transfer.copier, partition);
+        matches!(self.problem, None | Some(Problem::OpenWrites(_)))
+            && self.partitions.contains(&partition)
+            && self.transfer.as_ref().is_some_and(is_copied)
+    }
+
+    pub(crate) fn paths_waiting(&self) -> usize {
+        self.transfer.as_ref().map_or(0, |transfer| transfer.copier.backlog.path_count())
+    }
+
     pub(crate) fn note(&mut self, partition: Partition, access: &Access) {
         if let Some(transfer) = &mut self.transfer
             && self.partitions.contains(&partition)
