@@ -48,6 +48,8 @@ pub(crate) struct Head {
     pub(crate) path: StorePath,
     pub(crate) query: Option<String>,
     pub(crate) headers: HeaderMap,
+    /// Extends the timeout for the head of the response.
+    pub(crate) extra_time: Duration,
 }
 
 pub(crate) struct Response {
@@ -60,7 +62,13 @@ pub(crate) struct Response {
 
 impl Head {
     pub(crate) fn new(method: Method, path: &StorePath) -> Self {
-        Self { method, path: path.clone(), query: None, headers: HeaderMap::new() }
+        Self {
+            method,
+            path: path.clone(),
+            query: None,
+            headers: HeaderMap::new(),
+            extra_time: Duration::ZERO,
+        }
     }
 }
 
@@ -123,7 +131,7 @@ impl Client {
         body: Body,
         feed: impl Future<Output = Result<(), StoreError>>,
     ) -> Result<Response, StoreError> {
-        let Head { method, path, query, mut headers } = head;
+        let Head { method, path, query, mut headers, extra_time } = head;
         headers.extend(self.0.authorization.clone().map(|value| (AUTHORIZATION, value)));
         let target = query.map_or_else(|| path.to_string(), |query| format!("{path}?{query}"));
         let request = Request::builder().method(&method).uri(target).body(body);
@@ -135,7 +143,7 @@ impl Client {
             biased;
             fed = feed => {
                 fed?;
-                timeout(self.0.timeout, response).await.map_err(no_response)?
+                timeout(self.0.timeout + extra_time, response).await.map_err(no_response)?
             }
             // A store may refuse a body before its end.
             early = &mut response => early,

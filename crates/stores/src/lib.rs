@@ -6,11 +6,12 @@
 //! # Invariants
 //! - A listing is complete, or fails. [`Store::hides_dot_names`] names the one exception.
 //! - A write succeeds only if the store then returns the same bytes and metadata.
-//! - No deletion is recursive.
+//! - No deletion takes another value with it.
 
 mod client;
 mod command;
 mod error;
+mod link;
 mod listing;
 mod path;
 mod s3;
@@ -19,8 +20,9 @@ mod value;
 mod webdav;
 
 pub use error::StoreError;
-pub use listing::Listing;
+pub use link::Link;
+pub use listing::{Listing, Spool};
 pub use path::StorePath;
 pub use s3::S3Options;
-pub use store::{Store, StoreKind, StoreOptions};
+pub use store::{MARKER_DIRECTORY, Store, StoreKind, StoreOptions};
 pub use value::{Chunks, Fingerprint, Value};

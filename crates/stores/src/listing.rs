@@ -10,18 +10,28 @@ use crate::error::StoreError;
 use crate::path::StorePath;
 use crate::store::MARKER_DIRECTORY;
 
+/// Each read or write of a file takes a turn of another thread.
+const BUFFER_BYTES: usize = 64 << 10;
+
 /// The paths of a complete listing. A collection or bucket comes before what it contains.
 #[derive(Debug)]
 pub struct Listing(Lines<BufReader<File>>);
 
 /// A listing that is being made. The file is also the queue of the paths whose contents are yet to be listed.
-pub(crate) struct Spool {
+#[derive(Debug)]
+pub struct Spool {
     writer: BufWriter<File>,
     queue: Listing,
     result: Listing,
 }
 
 impl Listing {
+    /// The paths in a file that has one on each line, in the form in which they are shown.
+    #[must_use]
+    pub fn of_file(file: std::fs::File) -> Self {
+        Self(BufReader::with_capacity(BUFFER_BYTES, File::from_std(file)).lines())
+    }
+
     /// The next path, or `None` after the last.
     ///
     /// # Errors
@@ -33,16 +43,23 @@ impl Listing {
 }
 
 impl Spool {
-    pub(crate) fn new(directory: &Path) -> Result<Self, StoreError> {
+    /// An empty listing, with its file in this directory.
+    ///
+    /// # Errors
+    /// The file cannot be made.
+    pub fn new(directory: &Path) -> Result<Self, StoreError> {
         // Each handle has a position of its own. The name goes at the end of this function.
         let file = tempfile::NamedTempFile::new_in(directory).map_err(of_file)?;
-        let open = || file.reopen().map(File::from_std).map_err(of_file);
-        let reader = || open().map(|file| Listing(BufReader::new(file).lines()));
-        Ok(Self { writer: BufWriter::new(open()?), queue: reader()?, result: reader()? })
+        let open = || file.reopen().map_err(of_file);
+        let writer = BufWriter::with_capacity(BUFFER_BYTES, File::from_std(open()?));
+        Ok(Self { writer, queue: Listing::of_file(open()?), result: Listing::of_file(open()?) })
     }
 
     /// Adds a path, unless it belongs to the marker.
-    pub(crate) async fn push(&mut self, path: &StorePath) -> Result<(), StoreError> {
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub async fn push(&mut self, path: &StorePath) -> Result<(), StoreError> {
         if path.segments().next() == Some(MARKER_DIRECTORY.as_bytes()) {
             return Ok(());
         }
@@ -63,7 +80,11 @@ impl Spool {
         Ok(None)
     }
 
-    pub(crate) async fn finish(mut self) -> Result<Listing, StoreError> {
+    /// The added paths, in their order.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub async fn finish(mut self) -> Result<Listing, StoreError> {
         self.writer.flush().await.map_err(of_file)?;
         Ok(self.result)
     }

@@ -17,7 +17,7 @@ use crate::value::{Fingerprint, Upload, Value};
 use crate::{command, webdav};
 
 /// The collection or bucket of the marker. Listings leave it out, and clients must not reach it.
-pub(crate) const MARKER_DIRECTORY: &str = "ringway-marker";
+pub const MARKER_DIRECTORY: &str = "ringway-marker";
 /// A longer value is no marker.
 const MARKER_BYTES_MAX: u64 = 1_024;
 
@@ -119,14 +119,30 @@ impl Store {
         Ok(sent)
     }
 
-    /// Deletes a value, or an empty collection or bucket. A path that does not exist is no failure. No client may write below
-    /// the path meanwhile.
+    /// Whether WebDAV has a collection under this name, with or without its final `/`.
+    ///
+    /// # Errors
+    /// The store has failed.
+    pub async fn is_collection(&self, path: &StorePath) -> Result<bool, StoreError> {
+        Ok(webdav::find(&self.client, path).await?.is_some_and(|found| found.has_final_slash()))
+    }
+
+    /// Creates the collections of WebDAV that a path lies in.
+    ///
+    /// # Errors
+    /// The store has failed.
+    pub async fn create_collections(&self, path: &StorePath) -> Result<(), StoreError> {
+        webdav::create_collections(&self.client, path).await
+    }
+
+    /// Deletes a value, or a collection or bucket without values. A path that does not exist is no failure. No client may
+    /// write below the path meanwhile, and the store must have no name that its listings hide.
     ///
     /// # Errors
     /// The path may still exist.
     pub async fn delete(&self, path: &StorePath) -> Result<(), StoreError> {
         match &self.options.kind {
-            StoreKind::WebDav => webdav::delete(&self.client, path).await,
+            StoreKind::WebDav => webdav::delete(&self.client, path, &self.options.directory).await,
             StoreKind::S3(options) => self.s3(options).delete(path).await,
             StoreKind::Command(_) => command::delete(&self.client, path).await,
         }

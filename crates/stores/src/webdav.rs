@@ -1,5 +1,7 @@
 //! A WebDAV server (RFC 4918). The path of a collection ends with `/`, and that of a value does not.
 
+use std::path::Path;
+
 use futures_util::TryStreamExt as _;
 use http::header::{CONTENT_TYPE, DATE, LAST_MODIFIED};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
@@ -93,19 +95,17 @@ pub(crate) async fn write(
     client.upload(head, upload, length).await?.expect_success().await
 }
 
-/// A `DELETE` of a collection is recursive, with or without its final `/`. So it is sent only for an empty one.
-pub(crate) async fn delete(client: &Client, path: &StorePath) -> Result<(), StoreError> {
+/// A `DELETE` of a collection is recursive, with or without its final `/`. So it is sent only for one without values.
+pub(crate) async fn delete(client: &Client, path: &StorePath, directory: &Path) -> Result<(), StoreError> {
     if find(client, path).await?.as_ref() != Some(path) {
         return Ok(());
     }
     if path.has_final_slash() {
-        // No listing proves that a collection is empty then. It stays, and takes little space.
-        if hides_dot_names(client).await? {
-            return Ok(());
-        }
-        let Some(mut members) = Multistatus::ask(client, path, "1").await? else { return Ok(()) };
+        let mut spool = Spool::new(directory)?;
+        list(client, path, &mut spool).await?;
+        let mut members = spool.finish().await?;
         while let Some(member) = members.next().await? {
-            if member != *path {
+            if !member.has_final_slash() {
                 return Err(StoreError::NotEmpty(path.clone()));
             }
         }
@@ -113,7 +113,7 @@ pub(crate) async fn delete(client: &Client, path: &StorePath) -> Result<(), Stor
     client.send(Head::new(Method::DELETE, path), "").await?.expect_deletion().await
 }
 
-async fn create_collections(client: &Client, path: &StorePath) -> Result<(), StoreError> {
+pub(crate) async fn create_collections(client: &Client, path: &StorePath) -> Result<(), StoreError> {
     let Some(innermost) = path.collections().last() else { return Ok(()) };
     if find(client, &innermost).await?.as_ref() == Some(&innermost) {
         return Ok(());
@@ -131,7 +131,7 @@ async fn create_collections(client: &Client, path: &StorePath) -> Result<(), Sto
 }
 
 /// What the store has under this name: its path ends with `/` exactly if it is a collection.
-async fn find(client: &Client, path: &StorePath) -> Result<Option<StorePath>, StoreError> {
+pub(crate) async fn find(client: &Client, path: &StorePath) -> Result<Option<StorePath>, StoreError> {
     let Some(mut resources) = Multistatus::ask(client, path, "0").await? else { return Ok(None) };
     let found = resources.next().await?;
     while resources.next().await?.is_some() {}
