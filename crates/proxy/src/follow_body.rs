@@ -13,7 +13,7 @@ type NextFrame = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 
 /// Lets `poll` make each frame of a response out of its body. `poll` is dropped with the response.
 #[cold]
-pub(crate) fn follow_body(
+pub fn follow_body(
     response: &mut Response<Body>,
     poll: impl FnMut(Pin<&mut Body>, &mut Context<'_>) -> NextFrame + 'static,
 ) {
@@ -22,7 +22,7 @@ pub(crate) fn follow_body(
 
 /// Drops `guard` when the body of a response has ended, in whatever way.
 #[cold]
-pub(crate) fn keep_until_end(response: &mut Response<Body>, guard: impl Sized + 'static) {
+pub fn keep_until_end(response: &mut Response<Body>, guard: impl Sized + 'static) {
     let mut guard = Some(guard).filter(|_| !response.body().is_end_stream());
     if guard.is_some() {
         let poll = move |mut body: Pin<&mut Body>, cx: &mut Context<'_>| {

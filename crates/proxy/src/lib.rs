@@ -86,6 +86,8 @@ mod attempt_report;
 /// The body type of requests and responses.
 pub mod body {
     pub use ringway_http::body::{Body, BoxError, ClientHandle};
+
+    pub use crate::follow_body::{follow_body, keep_until_end};
 }
 mod body_memory;
 pub mod claim;
@@ -171,7 +173,7 @@ pub use ringway_http::{edge, tls};
 pub use ringway_route::queue::QueueOptions;
 pub use ringway_route::spread::SpreadOptions;
 pub use ringway_route::{BudgetOptions, OutlierOptions, Reason};
-pub use router::{ClusterFeed, Router, RouterError, Routers};
+pub use router::{ClusterFeed, Router, RouterError, Routers, UnansweredWrite};
 pub use session::{LogPosition, LogPositionError};
 pub use sticky::{SameSite, StickyCookie, StickySession};
 pub use table::{

@@ -11,8 +11,8 @@ use ringway_http::body::{Body, UnparsedHead, UploadContinues};
 use ringway_http::http1::unparsed_head::upstream_values;
 use ringway_http::upstream::{StreamError, TunnelTerms, UploadTerms, UpstreamBody, UpstreamResponseError};
 use ringway_http::{clock, fields};
-use ringway_route::Reason;
 use ringway_route::reason::advice::{FAILOVER_CHOICE, REMOVED_ROW, WRONG_PLACE};
+use ringway_route::{Delivery, Reason};
 use ringway_topology::{Ownership, Partition};
 
 use crate::attempt_report::{AttemptReport, BodyWatch};
@@ -25,6 +25,7 @@ use crate::headers::{self, PROXY_STATUS, RINGWAY_EXPLAIN, RINGWAY_OUTCOME, SERVE
 use crate::ids::TraceId;
 use crate::metrics::{EXAMPLE_OF_ABANDONED, EXAMPLE_OF_ERROR, StatusClass, UnknownOutcome};
 use crate::rooms::{self, LongConnection, MOVE_SPREAD};
+use crate::router::UnansweredWrite;
 use crate::router_core::RouterCore;
 use crate::table::{OpenBody, OpenRequest, follow_response};
 use crate::trace;
@@ -587,6 +588,9 @@ impl RouterCore {
         }
         if self.has_front_doors() {
             front_door::finish(self.front_door(facts.route), facts.visit.as_deref(), response);
+        }
+        if progress.delivery == Delivery::MaybeApplied {
+            response.extensions_mut().insert(UnansweredWrite);
         }
         if facts.screened.explain {
             let route = facts.route.and_then(|at| self.options.routes.get(at));

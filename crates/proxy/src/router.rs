@@ -70,6 +70,10 @@ impl From<ClusterFeed> for MapFeed {
     }
 }
 
+/// An extension of a response: a backend has got a copy of the write, and has not responded to that copy. It may yet apply it.
+#[derive(Debug, Clone, Copy)]
+pub struct UnansweredWrite;
+
 /// Why a router cannot be made.
 #[derive(Debug, Error)]
 pub enum RouterError {
