@@ -36,6 +36,7 @@ impl GossipOptions {
         let own = own.unwrap_or_else(|_| all.iter().filter(is_meant).cloned().collect());
         view.ownership.orders = own.iter().filter_map(|server| server.order.clone()).collect();
         view.servers = Some(own);
+        view.ownership.pause.clone_from(&group.ownership.pause);
         view.keyring.clone_from(&group.keyring);
         view.last_undecrypted = group.last_undecrypted;
         view.tree_links = group.tree_links;

@@ -6,10 +6,14 @@ use ringway_topology::{NodeId, Phase, StoreId, Weight};
 
 use crate::records::{
     BINDING_KEY_PREFIX, BindingRecord, CAUSE_KEY_PREFIX, CONDITION_KEY_PREFIX, ConditionRecord,
-    ENDED_KEY_PREFIX, EndedRecord, Impairment, KEPT_KEY_PREFIX, KeptKeys, MEMBER_KEY_PREFIX, MemberRecord,
-    NODE_KEY_PREFIX, NodeRecord, ORDER_KEY_PREFIX, Order, OrderPhase, PAUSE_KEY, Pause, REPLICAS_KEY, Record,
-    RecordProblem, ReplicaOrder, SERVER_KEY_PREFIX, ServerRecord, WEIGHT_KEY_PREFIX,
+    ENDED_KEY_PREFIX, EndedRecord, GONE_KEY_PREFIX, GoneStore, Impairment, KEPT_KEY_PREFIX, KeptKeys,
+    MEMBER_KEY_PREFIX, MemberRecord, NODE_KEY_PREFIX, NodeRecord, ORDER_KEY_PREFIX, Order, OrderPhase,
+    PAUSE_KEY, Pause, REPLICAS_KEY, REPORT_KEY_PREFIX, Record, RecordProblem, ReplicaOrder,
+    SERVER_KEY_PREFIX, STORE_KEY_PREFIX, ServerRecord, StoreRecord, StoreReport, WEIGHT_KEY_PREFIX,
 };
+
+/// Largest number of stores that a group remembers as gone.
+const GONE_STORES_MAX: usize = 65_536;
 
 /// The decoded records, ascending by id. Claims, starts, the bootstrap record and the keyring are stored elsewhere.
 #[derive(Debug)]
@@ -24,6 +28,9 @@ pub(crate) struct Directory {
     causes: BoundedMap<NodeId, ConditionRecord>,
     servers: BoundedMap<NodeId, ServerRecord>,
     server_weights: BoundedMap<NodeId, Option<Weight>>,
+    stores: BoundedMap<NodeId, StoreRecord>,
+    store_reports: BoundedMap<NodeId, StoreReport>,
+    gone_stores: BoundedMap<StoreId, ()>,
     pause: Option<Pause>,
     replicas: Option<ReplicaOrder>,
 }
@@ -80,6 +87,9 @@ impl Directory {
             causes: BoundedMap::new(nodes_max),
             servers: BoundedMap::new(nodes_max),
             server_weights: BoundedMap::new(nodes_max),
+            stores: BoundedMap::new(nodes_max),
+            store_reports: BoundedMap::new(nodes_max),
+            gone_stores: BoundedMap::new(GONE_STORES_MAX),
             pause: None,
             replicas: None,
         }
@@ -158,7 +168,41 @@ impl Directory {
             self.replicas = Some(order.clone());
             return Ok(if changed { Change::Replicas(order) } else { Change::Nothing });
         }
-        Ok(Change::Nothing)
+        let changed = self.absorb_store(key, value)?;
+        Ok(if changed { Change::Server } else { Change::Nothing })
+    }
+
+    /// Processes the records of companions with `--store`. Returns whether anything changed.
+    fn absorb_store(&mut self, key: &str, value: &[u8]) -> Result<bool, AbsorbError> {
+        if let Some(id) = key.strip_prefix(STORE_KEY_PREFIX) {
+            let record = StoreRecord::decode(value)?;
+            return self.stores.put(check_id(&record.name, id)?, record);
+        }
+        if let Some(id) = key.strip_prefix(REPORT_KEY_PREFIX) {
+            let id = NodeId::new(id).map_err(|_| RecordProblem::WrongKey)?;
+            return self.store_reports.put(id, StoreReport::decode(value)?);
+        }
+        if key.starts_with(GONE_KEY_PREFIX) {
+            return self.gone_stores.put(GoneStore::decode(value)?.0, ());
+        }
+        Ok(false)
+    }
+
+    /// The store behind an announced name.
+    pub(crate) fn store(&self, id: &NodeId) -> Option<&StoreRecord> {
+        self.stores.entries.get(id).filter(|record| record.store != StoreRecord::WITHDRAWN)
+    }
+
+    pub(crate) fn store_report(&self, id: &NodeId) -> Option<&StoreReport> {
+        self.store_reports.entries.get(id)
+    }
+
+    pub(crate) fn is_gone(&self, store: StoreId) -> bool {
+        self.gone_stores.entries.contains_key(&store)
+    }
+
+    pub(crate) fn gone_stores(&self) -> impl Iterator<Item = StoreId> {
+        self.gone_stores.entries.keys().copied()
     }
 
     /// The binding that a node has published.
@@ -252,7 +296,8 @@ impl Directory {
         let nodes =
             self.nodes.rejected + self.bindings.rejected + self.conditions.rejected + self.causes.rejected;
         let nodes = nodes + self.orders.rejected + self.ended.rejected + self.servers.rejected;
-        nodes + self.server_weights.rejected + self.members.rejected + self.keys_on_disk.rejected
+        let stores = self.stores.rejected + self.store_reports.rejected + self.gone_stores.rejected;
+        nodes + stores + self.server_weights.rejected + self.members.rejected + self.keys_on_disk.rejected
     }
 
     /// A member's record about itself, if it is of this `generation`.

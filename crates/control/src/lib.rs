@@ -33,7 +33,7 @@
 //! 3. For `claimed` ownership: [`bootstrap`] (how a cluster forms), `claims` (the latest claim of every partition),
 //!    [`desired`] (which owners each primary should move its partitions to), then [`ownership`] (the protocol).
 //! 4. [`keys`]: how the encryption keys of the cluster are rotated.
-//! 5. [`servers`]: ordinary servers that companions announce.
+//! 5. [`servers`]: ordinary servers that companions announce. [`stores`]: those whose companions move their values.
 
 pub mod backends;
 pub mod bootstrap;
@@ -52,14 +52,15 @@ pub mod readiness;
 pub mod records;
 pub mod servers;
 pub mod stand_in;
+pub mod stores;
 pub mod view;
 
 pub use keys::{KeyHolder, KeyOrder, KeyRefusal, KeyringView, KeysOrdered};
 pub use plane::{ClaimHint, Command, CompanionCommand, MemberAddresses, Plane, PlaneError, PlaneOptions};
 pub use records::{
-    Announcement, Binding, BindingRecord, BootstrapRecord, ConditionRecord, Impairment, KeptKeys, MemberKind,
-    MemberRecord, NodeRecord, Nonce, Order, OrderPhase, Pause, Record, RecordProblem, ReplicaOrder,
-    START_KEY_PREFIX, StartRecord,
+    Announcement, Binding, BindingRecord, BootstrapRecord, ConditionRecord, Founding, Impairment, KeptKeys,
+    MemberKind, MemberRecord, NodeRecord, Nonce, Order, OrderPhase, Pause, Record, RecordProblem,
+    ReplicaOrder, START_KEY_PREFIX, StartRecord, StoreRecord, StoreReport,
 };
 pub use ringway_ownership as ownership;
 pub use ringway_table::row_move;

@@ -17,6 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::backends::{Backend, ZONE_OF_BACKENDS};
 use crate::records::{Announcement, NodeRecord, Order, OrderPhase, ServerRecord};
+use crate::stores::{AnnouncedStore, Standing};
 
 /// The cluster name of every group of companions.
 pub const GROUP_NAME: &str = "ringway-announce";
@@ -82,6 +83,8 @@ pub struct AnnouncedServer {
     pub has_moved: bool,
     /// Another server that has announced the same address later.
     pub displaced_by: Option<NodeId>,
+    /// Its store, if its companion runs with `--store`.
+    pub store: Option<AnnouncedStore>,
 }
 
 impl AnnouncedServer {
@@ -106,6 +109,9 @@ impl AnnouncedServer {
     /// Whether the server is in its pool's list. A drained server stays until it stops, because it may still have values.
     #[must_use]
     pub fn is_listed(&self) -> bool {
+        if self.store.as_ref().is_some_and(|store| store.standing != Standing::Member) {
+            return false;
+        }
         match self.phase() {
             OrderPhase::Active => true,
             OrderPhase::Leaving => !self.record.is_stopped && self.displaced_by.is_none(),
@@ -132,6 +138,7 @@ impl AnnouncedServer {
             drain: self.phase() != OrderPhase::Active,
             metadata: BTreeMap::new(),
         };
+        let backend = if self.store.is_some() { backend.forwarding() } else { backend };
         match &self.displaced_by {
             Some(other) => Backend { address: address_of_none(&server.id), ..backend }
                 .stopped(&format!("{other} has taken its address {}", server.address)),
@@ -326,6 +333,24 @@ pub fn admit(all: &[AnnouncedServer], server: &Announcement, has_own_dir: bool) 
     }
 }
 
+/// Checks that a server without `--store` takes no keys of a pool whose companions move the values.
+///
+/// # Errors
+/// The conflict, and the next step.
+pub fn admit_without_store(all: &[AnnouncedServer], server: &Announcement) -> Result<(), String> {
+    let has_claims =
+        |store: &AnnouncedStore| store.standing == Standing::Member && store.record.founding.is_some();
+    let mut related = all.iter().filter(|it| it.record.server.pool == server.pool || *it.id() == server.id);
+    match related.find(|it| it.store.as_ref().is_some_and(has_claims)) {
+        None => Ok(()),
+        Some(store) => Err(format!(
+            "{} of the pool `{}` runs with --store, and so must this backend; add --store, or correct --name or --pool",
+            store.id(),
+            store.record.server.pool
+        )),
+    }
+}
+
 /// Whether a known server returns at an address that is not its own in the lists, or with a new directory. Proxies may
 /// still send the requests of another server there, so they must hear of the change before the server listens.
 #[must_use]
@@ -370,6 +395,7 @@ mod tests {
             companion: has("alive").then_some(State::Alive),
             has_moved: has("moved"),
             displaced_by: None,
+            store: None,
         }
     }
 

@@ -1,5 +1,6 @@
 //! The control plane as status pages, metrics and logs see it: members, readiness, counters and events.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -7,7 +8,7 @@ use std::time::Duration;
 
 use ringway_gossip::{DeadCause, KeyId, PathFault, State, Stats, TreeLinks, Undecrypted};
 
-use ringway_topology::{ClusterUuid, Epoch, NodeId, Owner, Partition, Weight};
+use ringway_topology::{ClusterUuid, Epoch, NodeId, Owner, Partition, StoreId, Weight};
 
 use crate::backends::BackendsView;
 use crate::keys::KeyringView;
@@ -199,6 +200,8 @@ pub struct OwnershipView {
     pub order_here: Option<Order>,
     /// Nodes with an ordered weight that differs from the one in their file, ascending.
     pub overridden_weights: Vec<OverriddenWeight>,
+    /// The stores of companions that were evicted, or have left empty.
+    pub gone_stores: BTreeSet<StoreId>,
     /// Whether this node is stopping.
     pub stopping: bool,
     /// Nodes that the desired placement leaves out because they have been away for too long, ascending.

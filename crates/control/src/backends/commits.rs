@@ -6,6 +6,7 @@
 //! |---|---|
 //! | is the first one | it is committed, if it places every backend |
 //! | has a change that moves no key, such as a new address | it is committed |
+//! | has only stores whose companions move the values | it is committed |
 //! | has any other change | the committed layout stays, with the list's addresses; the change is pending |
 //! | lacks a committed backend | that backend is down, and keeps its keys |
 //! | has no known name or address, after a start | it is the first list of a new pool |
@@ -143,6 +144,7 @@ impl Commits {
         let known = self.committed.as_ref().filter(|committed| !is_new_pool(committed));
         let desired = desired_layout(&self.desired_settings, &listed, known.map(|it| &it.layout))?;
         let change = match known {
+            Some(_) if listed.values().all(Backend::is_forwarding) => None,
             Some(committed) => self.change_to(&committed.layout, &desired, rule),
             None => None,
         };

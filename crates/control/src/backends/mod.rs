@@ -79,9 +79,23 @@ pub struct Backend {
     pub metadata: BTreeMap<String, String>,
 }
 
+/// The label in [`Backend::metadata`] that stores [`Backend::is_forwarding`].
+const FORWARDING_LABEL: &str = "ringway forwarding";
+
 impl Backend {
+    /// The same backend, as the companion of a store. It forwards each request to the owner of its key, so no map of such
+    /// backends can lose a write.
+    pub(crate) fn forwarding(mut self) -> Self {
+        self.metadata.insert(FORWARDING_LABEL.to_owned(), String::new());
+        self
+    }
+
+    fn is_forwarding(&self) -> bool {
+        self.metadata.contains_key(FORWARDING_LABEL)
+    }
+
     /// The backend's entry in a map.
-    fn node(&self, health: Health) -> NodeEntry {
+    pub(crate) fn node(&self, health: Health) -> NodeEntry {
         NodeEntry {
             id: self.id.clone(),
             zone: self.zone.clone().unwrap_or_else(|| ZoneName::new(ZONE_OF_BACKENDS).expect("a valid name")),

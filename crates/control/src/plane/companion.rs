@@ -10,10 +10,11 @@ use ringway_topology::NodeId;
 use super::Plane;
 use crate::own::RecordUpdate;
 use crate::records::{
-    Announcement, MemberKind, ORDER_KEY_PREFIX, Order, OrderPhase, Record, SERVER_KEY_PREFIX, ServerRecord,
-    WEIGHT_KEY_PREFIX,
+    Announcement, GoneStore, MemberKind, ORDER_KEY_PREFIX, Order, OrderPhase, REPORT_KEY_PREFIX, Record,
+    SERVER_KEY_PREFIX, ServerRecord, StoreRecord, StoreReport, WEIGHT_KEY_PREFIX,
 };
 use crate::servers::{self, AnnouncedServer, BY_ABSENCE, BY_LEAVE, BY_RETURN, STORE, Suspension};
+use crate::stores::{self, AnnouncedStore, Standing};
 
 /// A member that is cut off finds that out about one other member after the other, in this time for each.
 const PROBE_TIME: Duration = Duration::from_secs(2);
@@ -53,6 +54,12 @@ pub enum CompanionCommand {
     /// An operator confirms that these servers have [vanished](AnnouncedServer::has_vanished). They are evicted as by
     /// `--evict-after`, whatever [`Suspension`] there is.
     EvictVanished(Vec<NodeId>),
+    /// This companion has a store. It must say so before [`Self::Announce`], which otherwise withdraws a former store.
+    Store(StoreRecord),
+    /// The state of that store.
+    Report(StoreReport),
+    /// That store is drained and empty, and its companion takes no message any more. The store never returns.
+    Retire,
 }
 
 #[derive(Debug, Default)]
@@ -62,6 +69,7 @@ pub(super) struct Companion {
     /// The record only claims an address. Its settings are borrowed from an earlier record.
     is_claim: bool,
     is_leaving: bool,
+    has_store: bool,
     /// This companion's record as its directory had it, with its version.
     stored: Option<(u64, ServerRecord)>,
     /// Since when the companions of servers with `evict_after` have been absent, while this member sees a majority.
@@ -91,11 +99,20 @@ impl Plane {
                     .node(&record.server.id)
                     .is_some_and(|it| it.data != record.server.address),
                 displaced_by: None,
+                store: self.announced_store(&record.server.id),
             };
             let mut all: Vec<_> = self.directory.servers().map(server).collect();
             servers::settle_addresses(&mut all);
+            stores::settle_foundings(&mut all);
             all
         })
+    }
+
+    fn announced_store(&self, id: &NodeId) -> Option<AnnouncedStore> {
+        let record = self.directory.store(id)?.clone();
+        let standing = if self.directory.is_gone(record.store) { Standing::Gone } else { Standing::Member };
+        let report = self.directory.store_report(id).cloned().unwrap_or_default();
+        Some(AnnouncedStore { record, report, standing })
     }
 
     /// The ordered phase and the committed weight of a server, as one order.
@@ -121,6 +138,9 @@ impl Plane {
                         .unwrap_or_else(|| phase_order(server.id.clone(), OrderPhase::Active, BY_RETURN));
                     self.spread_order_in_steps(now, order.key(), order.encode(), REPLACEMENT_VERSION_STEP);
                 }
+                if !self.companion.has_store {
+                    self.withdraw_store(now, &server.id);
+                }
                 self.companion.is_claim = false;
                 self.take_address(now, server, false);
             }
@@ -143,6 +163,36 @@ impl Plane {
                     self.publish_server(now, ServerRecord { is_stopped: true, ..record });
                 }
             }
+            // `publish_record` reports a refusal.
+            CompanionCommand::Store(record) => {
+                self.companion.has_store = true;
+                let _ = self.publish_record(now, record.record_key(), record.encode());
+            }
+            CompanionCommand::Report(report) => {
+                let key = format!("{REPORT_KEY_PREFIX}{}", self.identity.id);
+                let _ = self.publish_record(now, key, report.encode());
+            }
+            CompanionCommand::Retire => {
+                if let Some(id) = self.node.clone() {
+                    self.end_store(now, &id);
+                }
+            }
+        }
+    }
+
+    fn withdraw_store(&mut self, now: Duration, id: &NodeId) {
+        if let Some(former) = self.directory.store(id).cloned() {
+            let record = StoreRecord { store: StoreRecord::WITHDRAWN, ..former };
+            // `publish_record` reports a refusal.
+            let _ = self.publish_record(now, record.record_key(), record.encode());
+        }
+    }
+
+    /// An order names no store and can be taken back. The end of a store must last, because its partitions get heirs.
+    fn end_store(&mut self, now: Duration, id: &NodeId) {
+        if let Some(record) = self.directory.store(id) {
+            let gone = GoneStore(record.store);
+            self.spread_order(now, gone.key(), gone.encode());
         }
     }
 
@@ -154,6 +204,9 @@ impl Plane {
         // An order sets a weight or a phase. Its other part would undo a change that this member has not seen.
         if order.weight.is_some() {
             return self.spread_order(now, format!("{WEIGHT_KEY_PREFIX}{}", order.node), order.encode());
+        }
+        if order.phase == OrderPhase::Evicted {
+            self.end_store(now, &order.node);
         }
         let known = self.order_about(&order.node);
         let is_automatic = known.as_ref().is_some_and(servers::ends_with_return);

@@ -496,6 +496,7 @@ impl Plane {
             orders: self.directory.orders().cloned().collect(),
             pause: self.directory.pause().cloned(),
             order_here: self.order_here().cloned(),
+            gone_stores: self.directory.gone_stores().collect(),
             stopping: self.is_stopping,
             overridden_weights: self
                 .directory

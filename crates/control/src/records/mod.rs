@@ -17,6 +17,9 @@
 //! | `start/<id>` | [`StartRecord`]: the latest start of a store | its node, to detect an older copy | yes |
 //! | `server/<id>` | [`ServerRecord`]: an ordinary server that a companion announces | proxies | yes |
 //! | `weight/<id>` | [`Order`]: the committed weight of such a server | proxies | yes |
+//! | `store/<id>` | [`StoreRecord`]: the store behind such a server | companions and proxies | yes |
+//! | `report/<id>` | [`StoreReport`]: the state of that store and of its moves | companions and proxies | no |
+//! | `gone/<store>` | [`GoneStore`]: the end of such a store | companions and proxies | yes |
 //! | `keyring` | the encryption keys of the cluster: see [`keyring`] | members with a key | no |
 //! | `keyring/<id>` | [`KeptKeys`]: the marks of the keys that a member has on disk | orders about the keys | no |
 //!
@@ -37,6 +40,7 @@ pub mod keyring;
 mod orders;
 mod server;
 mod start;
+mod store;
 
 use std::net::SocketAddr;
 
@@ -57,6 +61,9 @@ pub use orders::{
 };
 pub use server::{Announcement, SERVER_KEY_PREFIX, ServerRecord, WEIGHT_KEY_PREFIX};
 pub use start::{Nonce, START_KEY_PREFIX, StartRecord};
+pub use store::{
+    Founding, GONE_KEY_PREFIX, GoneStore, REPORT_KEY_PREFIX, STORE_KEY_PREFIX, StoreRecord, StoreReport,
+};
 
 /// The prefix of the keys of node records.
 pub const NODE_KEY_PREFIX: &str = "node/";
@@ -81,6 +88,8 @@ pub fn is_lasting(key: &str) -> bool {
         START_KEY_PREFIX,
         SERVER_KEY_PREFIX,
         WEIGHT_KEY_PREFIX,
+        STORE_KEY_PREFIX,
+        GONE_KEY_PREFIX,
     ];
     [BOOTSTRAP_KEY, PAUSE_KEY, REPLICAS_KEY].contains(&key)
         || prefixes.iter().any(|prefix| key.starts_with(prefix))
