@@ -3,19 +3,10 @@
 use std::fs;
 use std::net::{TcpListener, TcpStream};
 
-use rustix::process::{Pid, Signal, kill_process};
-
-use super::{Companion, Group, assert_has, example, words};
+use super::{Companion, Group, assert_has, example, outcome, words};
 use crate::support::{Cluster, eventually, free_port, run};
 
 const PROXY: &str = "backends: { gossip: GROUP, failover: true }\nroutes: [{ key: { target: true } }]";
-
-/// Runs a companion to its end. Returns its exit code and its log.
-fn outcome(group: &Group, mut companion: Companion) -> (i32, String) {
-    companion.name = "refused".to_owned();
-    let process = companion.spawn(group);
-    (process.wait().code().unwrap(), process.log())
-}
 
 fn with_script(mut companion: Companion, script: &str) -> Companion {
     companion.command = vec!["sh".to_owned(), "-c".to_owned(), script.to_owned()];
@@ -300,75 +291,6 @@ fn leave_that_no_member_has_heard_moves_no_key_at_the_next_start() {
     silent.spawn(&group);
     assert_eq!(group.proxy("p2", PROXY).wait_for_list("s1 s2:left"), digest);
     silent.stop();
-}
-
-#[test]
-#[ignore = "needs Python"]
-fn hand_over_that_never_ends_fails_the_companion() {
-    let group = Group::new();
-    let _first = group.cache(1, "web", "");
-    let mut leaving = group.cache(2, "web", "--leave --handed-over false --leave-timeout 1s");
-    let process = leaving.process.as_mut().unwrap();
-    process.signal("TERM");
-    assert_eq!(process.wait().code(), Some(1));
-    process.log_with("remaining values are not found");
-}
-
-#[test]
-#[ignore = "needs Python"]
-fn store_keeps_its_keys_when_its_last_heir_leaves_or_stops_during_the_hand_over() {
-    for (flags, code) in [("--leave", 0), ("", 1)] {
-        let group = Group::new();
-        let mut last = group.cache(1, "web", flags);
-        let mut leaving = group.cache(2, "web", "--leave --handed-over false --leave-timeout 1h");
-        let process = leaving.process.as_mut().unwrap();
-        process.signal("TERM");
-        group.proxy("p1", PROXY).wait_for_list("s1 s2:leaving");
-        last.stop();
-        process.log_with("this one keeps its keys");
-        assert_eq!(process.wait().code(), Some(code), "{flags}");
-    }
-}
-
-#[test]
-#[ignore = "needs Python"]
-fn value_that_arrives_after_the_hand_over_fails_the_companion() {
-    let (group, dir) = (Group::new(), tempfile::tempdir().unwrap());
-    let _first = group.cache(1, "web", "");
-    let (mut leaving, hook) =
-        (group.companion(2, "web").with("--leave --handed-over"), dir.path().join("once"));
-    leaving.options.push(format!("mkdir {}", hook.display()));
-    leaving.command = words(&format!("python3 {} s 127.0.0.1:{}", example("backend.py"), leaving.port));
-    leaving.start(&group);
-    let process = leaving.process.as_mut().unwrap();
-    process.signal("TERM");
-    assert_eq!(process.wait().code(), Some(1));
-    process.log_with("a late upload");
-}
-
-#[test]
-#[ignore = "needs Python"]
-fn hand_over_that_a_signal_or_the_end_of_the_server_cuts_short_fails_the_companion() {
-    let (group, dir) = (Group::new(), tempfile::tempdir().unwrap());
-    let _first = group.cache(1, "web", "");
-    let pid_file = dir.path().join("pid");
-    for (number, cause) in [(2, "another signal has arrived"), (3, "the backend has ended")] {
-        let leaving = group.companion(number, "web").with("--leave --handed-over false --leave-timeout 1h");
-        let server = format!("python3 {} s 127.0.0.1:{}", example("backend.py"), leaving.port);
-        let mut leaving = with_script(leaving, &format!("echo $$ > {}; exec {server}", pid_file.display()));
-        leaving.start(&group);
-        let process = leaving.process.as_mut().unwrap();
-        process.signal("TERM");
-        process.log_with("stopping");
-        let pid = if number == 2 {
-            process.id()
-        } else {
-            fs::read_to_string(&pid_file).unwrap().trim().parse().unwrap()
-        };
-        kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), Signal::TERM).unwrap();
-        assert_eq!(process.wait().code(), Some(1));
-        process.log_with(cause);
-    }
 }
 
 #[test]

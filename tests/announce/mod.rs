@@ -6,6 +6,8 @@ mod bad_input;
 mod many;
 mod operating;
 mod store;
+mod store_guards;
+mod store_moves;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -179,6 +181,13 @@ impl Proxy {
         let (map, _) = eventually(expected, || Some(self.map()).filter(is_expected));
         map["digest"].as_str().unwrap().to_owned()
     }
+}
+
+/// Runs a companion to its end. Returns its exit code and its log.
+fn outcome(group: &Group, mut companion: Companion) -> (i32, String) {
+    companion.name = "refused".to_owned();
+    let process = companion.spawn(group);
+    (process.wait().code().unwrap(), process.log())
 }
 
 fn words(text: &str) -> Vec<String> {

@@ -3,10 +3,13 @@
 use std::fs;
 use std::net::TcpListener;
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{Companion, Group, Proxy, assert_has, words};
 use crate::redis::client::RedisClient;
-use crate::support::{Client, Process, eventually, free_port, refused, ringway, run, run_json, run_ok};
+use crate::support::{
+    Client, Finally, Process, eventually, free_port, refused, ringway, run, run_json, run_ok,
+};
 
 const POOL: &str =
     "pools: { web: { gossip: GROUP, failover: true } }\nroutes: [{ key: { target: true }, pool: web }]";
@@ -269,7 +272,9 @@ fn commands_that_init_prints_start_a_working_group() {
     fs::write(&file, on_free_ports(&fs::read_to_string(&file).unwrap())).unwrap();
     let in_dir = |line: &str| -> Command {
         let mut command = ringway();
-        command.current_dir(dir.path()).args(&words(on_free_ports(line).trim_end_matches('&'))[1..]);
+        // The port above a free one may be taken.
+        let line = on_free_ports(line).replace("--founders", "--port 0 --founders");
+        command.current_dir(dir.path()).args(&shlex::split(line.trim_end_matches('&')).unwrap()[1..]);
         command
     };
     let check = in_dir("ringway check proxy.yaml").output().unwrap();
@@ -283,9 +288,42 @@ fn commands_that_init_prints_start_a_working_group() {
         Process::start_without_ready_file(in_dir(line), dir.path(), &format!("{number}"), &[])
     };
     let _processes: Vec<_> = lines.enumerate().map(start).collect();
-    eventually("a server responds", || {
-        let response =
-            Client::new().try_send("GET", &on_free_ports("http://127.0.0.1:8080/hello"), &[], b"").ok()?;
-        response.text().starts_with("blob-").then_some(())
+    let url = on_free_ports("http://127.0.0.1:8080/hello");
+    eventually("a store takes a value", || {
+        let response = Client::new().try_send("PUT", &url, &[], b"world").ok()?;
+        (response.status == 200).then_some(())
+    });
+    assert_eq!(Client::new().get(&url).text(), "world");
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn rolling_restart_of_caches_fails_no_request_and_moves_no_key() {
+    let group = Group::new();
+    let mut caches = [1, 2, 3].map(|number| group.cache(number, "default", "--grace 1h"));
+    let proxy =
+        group.proxy("p1", "backends: { gossip: GROUP, failover: true }\nroutes: [{ key: { target: true } }]");
+    let (digest, is_over) = (proxy.wait_for_list("s1 s2 s3"), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let _over = Finally(&is_over);
+        scope.spawn(|| {
+            let client = Client::new();
+            for key in (0..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                let response = client.get(&format!("{}/{key}", proxy.url));
+                assert_eq!(response.status, 200, "{}", response.text());
+                crate::support::pause();
+            }
+        });
+        for cache in &mut caches {
+            cache.process.as_ref().unwrap().signal("TERM");
+            let list = "s1 s2 s3".replace(&cache.name, &format!("{}:left", cache.name));
+            assert_eq!(proxy.wait_for_list(&list), digest);
+            proxy
+                .wait_for_status(&format!("{} has stopped, and other backends get its requests", cache.name));
+            // The second signal ends the grace time.
+            cache.stop();
+            cache.start(&group);
+            assert_eq!(proxy.wait_for_list("s1 s2 s3"), digest);
+        }
     });
 }

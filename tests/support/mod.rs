@@ -201,6 +201,7 @@ impl Client {
             .http_status_as_error(false)
             .timeout_global(Some(timeout))
             .max_redirects(0)
+            .allow_non_standard_methods(true)
             .build();
         Self { agent: ureq::Agent::with_parts(config, DefaultConnector::default(), InlineResolver) }
     }

@@ -28,13 +28,17 @@ pub struct EvictedView {
 /// of the group have one keyring.
 pub(super) fn pool_for(process: &Arc<AdminState>, page: &AdminPage<'_>) -> Option<String> {
     let is_meant = |view: &ClusterView| match (page, &view.servers) {
-        (AdminPage::Order(id, _), Some(all)) => all.iter().any(|server| server.id().as_str() == *id),
+        (AdminPage::Order(id, _) | AdminPage::Stores(Some(id)), Some(all)) => {
+            all.iter().any(|server| server.id().as_str() == *id)
+        }
+        (AdminPage::Pause(_), Some(all)) => all.iter().any(|server| server.store.is_some()),
         (_, all) => all.is_some(),
     };
     let is_of_keys = matches!(page, AdminPage::Keys | AdminPage::InstallKey | AdminPage::Key(..));
     // A storage cluster has orders and keys of its own.
-    let is_of_group = *page == AdminPage::EvictVanished
-        || (process.sources.member.is_none() && (is_of_keys || matches!(page, AdminPage::Order(..))));
+    let is_order = matches!(page, AdminPage::Order(..) | AdminPage::Pause(_));
+    let is_of_group = matches!(page, AdminPage::EvictVanished | AdminPage::Stores(Some(_)))
+        || (process.sources.member.is_none() && (is_of_keys || is_order));
     if !is_of_group || is_meant(&process.sources.view()) {
         return None;
     }

@@ -284,7 +284,7 @@ impl ObservedList {
         Series::of_count(value.into()).node(&self.node_name(id))
     }
 
-    fn node_name(&self, id: &str) -> String {
+    pub(crate) fn node_name(&self, id: &str) -> String {
         self.pool.as_ref().map_or_else(|| id.to_owned(), |pool| format!("{pool}/{id}"))
     }
 }
@@ -309,7 +309,10 @@ pub fn observe_lists(
     metrics: &Metrics,
     lists: impl Fn() -> Vec<ObservedList> + Send + Sync + 'static,
 ) -> Result<(), RegisterError> {
-    metrics.declare(LIST_METRICS, lists)
+    let lists = Arc::new(lists);
+    let for_stores = Arc::clone(&lists);
+    metrics.declare(crate::stores::METRICS, move || for_stores())?;
+    metrics.declare(LIST_METRICS, move || lists())
 }
 
 fn by_list(lists: &[ObservedList], series_of: fn(&ObservedList) -> Vec<Series>) -> Vec<Series> {

@@ -25,7 +25,7 @@ use super::views::PartitionContext;
 use super::{
     AdminSources, AdminState, BODY_BYTES_MAX, CommitView, announced, backup, browser, compaction, desired,
     dump, explain, explain_keys, force, hot, keys, moves, orders, overview, plans, pools, protocols, ready,
-    restart, tables, views,
+    restart, stores, tables, views,
 };
 use crate::ui;
 
@@ -123,6 +123,7 @@ async fn show(state: &Arc<AdminState>, page: &AdminPage<'_>, request: Request<In
         AdminPage::Partition(number) => json_or_refusal(partition(sources, &map, number).await),
         AdminPage::Events => events(sources, request.uri().query()),
         AdminPage::Hot => json(&hot::view(&(sources.key_rates)(), &map)),
+        AdminPage::Stores(_) => stores::view(&sources.view()).map_or_else(no_such_page, |view| json(&view)),
         AdminPage::Dump => dump::respond(sources, &map, Leftovers::Included).await,
         AdminPage::OwnedDump => dump::respond(sources, &map, Leftovers::LeftOut).await,
         AdminPage::Backup => {
@@ -229,6 +230,7 @@ async fn change(
         | AdminPage::ExplainAll
         | AdminPage::Events
         | AdminPage::Hot
+        | AdminPage::Stores(_)
         | AdminPage::Dump
         | AdminPage::OwnedDump
         | AdminPage::Backup

@@ -49,6 +49,7 @@ pub mod reports;
 mod restart;
 mod routes;
 mod sources;
+mod stores;
 mod tables;
 pub mod text;
 mod tls;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::answer::AdminRefusal;
 use super::desired::{is_alive_or_suspect, order_for, phase_of, weight_to_repeat};
 use super::routes::{DemoVerb, OrderVerb};
-use super::{AdminSources, announced};
+use super::{AdminSources, announced, stores};
 use crate::plan::parse_name;
 use crate::text;
 
@@ -38,6 +38,9 @@ pub struct OrderView {
     /// The order changes only the list. Keys move by a commit.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub needs_commit: bool,
+    /// The node is a store whose companion moves its values.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub is_store: bool,
 }
 
 /// The result of a pause or a resume.
@@ -87,16 +90,19 @@ pub(super) async fn spread_order(
 ) -> Result<OrderView, AdminRefusal> {
     let Order { node, phase, weight, by, .. } = &order;
     tracing::info!(%node, %phase, ?weight, by, "admin command: {action}");
+    let is_store = stores::view(&sources.view()).is_some();
+    let waits_for_commits = sources.protocol.traits().supervises_backends()
+        || sources.view().backends.iter().any(|list| list.owner_changes == OwnerChanges::ByCommit);
     let view = OrderView {
         node: node.to_string(),
         phase: phase.to_string(),
         weight: weight.map(|weight| weight.get()),
         owned: owned(map, node),
         health: map.node_by_id(node).map(|(_, node)| text::health(node.health).to_owned()),
-        is_without_data: map.settings().ownership == Ownership::Derived,
+        is_without_data: map.settings().ownership == Ownership::Derived && !is_store,
         is_announced: sources.view().servers.is_some(),
-        needs_commit: sources.protocol.traits().supervises_backends()
-            || sources.view().backends.iter().any(|list| list.owner_changes == OwnerChanges::ByCommit),
+        needs_commit: waits_for_commits && !is_store,
+        is_store,
     };
     member(sources)?.order(order).await;
     Ok(view)
@@ -112,7 +118,11 @@ pub(super) async fn pause(
     paused: bool,
     by: &str,
 ) -> Result<PauseView, AdminRefusal> {
-    require_claimed_ownership(sources, map)?;
+    if stores::view(&sources.view()).is_some() {
+        announced::require_companion(&sources.view())?;
+    } else {
+        require_claimed_ownership(sources, map)?;
+    }
     tracing::info!(paused, by, "admin command: {}", if paused { "pause" } else { "resume" });
     member(sources)?.pause(paused, by).await;
     Ok(PauseView { paused, by: by.to_owned() })
@@ -176,7 +186,7 @@ pub(super) fn require_claimed_ownership(sources: &AdminSources, map: &Map) -> Re
         Ownership::Claimed => Ok(()),
         Ownership::Derived if sources.view().servers.is_some() => Err(AdminRefusal::conflict(
             "listed_backends",
-            "the proxy moves no data between announced backends, and keeps no copies",
+            "announced backends have no copies, and only those with --store move their values",
             "`ringway drain` gives a backend's keys to the others, and `ringway activate` gives them back",
         )),
         Ownership::Derived => Err(AdminRefusal::conflict(

@@ -217,7 +217,9 @@ async fn plan(
     let NodeSizes { sizes, import_limits, spare_bytes, mut notes } = node_sizes;
     let view = sources.view();
     let is_claimed = map.settings().ownership == Ownership::Claimed;
-    if view.backends.is_some() {
+    if crate::stores::view(&view).is_some() {
+        notes.push("the companions move the values of these partitions".to_owned());
+    } else if view.backends.is_some() {
         notes.push(
             "no data moves: what the old backend of a key has in memory or on disk, the new one does not have; \
              `backends.misses` lets the proxy ask the old one"

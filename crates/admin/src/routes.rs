@@ -39,6 +39,8 @@ pub(super) enum AdminPage<'p> {
     ExplainAll,
     /// `/v1/events`
     Events,
+    /// `/v1/stores`, or `/v1/members/{id}/stores` for the pool of that backend
+    Stores(Option<&'p str>),
     /// `/v1/hot`
     Hot,
     /// `/v1/dump`
@@ -189,6 +191,8 @@ impl<'p> AdminPage<'p> {
             ["v1", "explain", "request"] => Self::ExplainRequest,
             ["v1", "explain", "all"] => Self::ExplainAll,
             ["v1", "events"] => Self::Events,
+            ["v1", "stores"] => Self::Stores(None),
+            ["v1", "members", id, "stores"] => Self::Stores(Some(id)),
             ["v1", "hot"] => Self::Hot,
             ["v1", "dump"] => Self::Dump,
             ["v1", "dump", "owned"] => Self::OwnedDump,

@@ -306,6 +306,7 @@ fn backends(listed: &Listed, view: &ClusterView) -> BackendsView {
         failing: failing.collect(),
         warming: BTreeMap::new(),
         companions: crate::announced::companions(view),
+        stores: crate::stores::view(view),
         answers: Vec::new(),
     }
 }

@@ -119,6 +119,10 @@ codes! {
     KeysMoving: "keys_moving", "Keys are moving";
     /// A move of keys makes no progress.
     MoveStalled: "move_stalled", "A move of keys is stalled";
+    /// The companion of a store serves none of its keys.
+    StoreWaits: "store_waits", "{} do[es|] not serve";
+    /// Proxies send many requests to companions that do not own their keys.
+    Misrouted: "misrouted", "Requests take a second hop";
     /// A commit is accepted, and waits for a backend.
     CommitIncomplete: "commit_incomplete", "A commit is incomplete";
     /// A commit was begun, and its outcome is unknown.

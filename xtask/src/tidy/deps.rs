@@ -157,6 +157,19 @@ const RULES: &[Rule] = &[
             "ringway-topology",
         ],
     ),
+    shell(
+        "ringway-companion",
+        &[
+            "ringway-codec",
+            "ringway-control",
+            "ringway-http",
+            "ringway-member",
+            "ringway-proxy",
+            "ringway-store-moves",
+            "ringway-stores",
+            "ringway-topology",
+        ],
+    ),
     shell("ringway-embed", &["ringway-backends", "ringway-member", "ringway-proxy", "ringway-topology"]),
     shell("ringway-kv", &["ringway-codec", "ringway-node", "ringway-topology"]),
     // `ringway-table-source` uses the clients of `ringway-backends` for HTTP and etcd.
@@ -226,6 +239,7 @@ const RULES: &[Rule] = &[
             "ringway-reason",
             "ringway-backends",
             "ringway-client",
+            "ringway-companion",
             "ringway-config",
             "ringway-control",
             "ringway-gossip",

@@ -4,6 +4,7 @@
 mod disk;
 mod findings;
 mod pools;
+mod stores;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -17,6 +18,7 @@ pub use self::pools::{
     LookupView, MissingPoolView, OldProcessView, PlaceView, PoolExplanationView, PoolView, PoolsView,
     RowView, TableRowsView, TableView, UnlistedView,
 };
+pub use self::stores::{StoreView, StoresView};
 
 /// `/v1/map`: settings, nodes, and the number of partitions that each node owns.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -580,6 +582,9 @@ pub struct BackendsView {
     /// The companion of each server, if the source is `gossip`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty", default)]
     pub companions: BTreeMap<String, CompanionView>,
+    /// The stores, if the companions run with `--store`.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub stores: Option<StoresView>,
     /// The problems in the responses that clients get, and those that the protocol finds.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub answers: Vec<FindingView>,

@@ -101,6 +101,7 @@ pub(super) fn findings(own: &OwnFacts<'_>, members: &MembersView, map: &MapView)
     }
     findings.extend(own.group.and_then(|group| announced::suspended_eviction(own.view, group)));
     findings.extend(announced::findings(own.view, map));
+    findings.extend(crate::stores::findings(own.view));
     findings.extend(zones::finding(own.zone.as_ref(), own.view.backends.as_ref(), map));
     if let Some(backends) = &own.view.backends {
         findings.extend(unresolved_hosts(&backends.unresolved, backends.owner_changes));
@@ -205,6 +206,10 @@ fn hot_key(own: &OwnFacts<'_>, members: &MembersView, map: &MapView) -> Option<F
 /// A drain that was forgotten keeps a server out of use.
 fn drained_node(node: &NodeView, view: &ClusterView) -> Option<Finding> {
     let id = &node.id;
+    // The findings about stores know their values.
+    if view.servers.iter().flatten().any(|server| server.store.is_some()) {
+        return None;
+    }
     let (fault, remedy) = match (node.phase.as_str(), view.backends.is_some()) {
         ("leaving", true) if view.servers.is_some() && node.owned > 0 => (
             format!("{id} is drained, and still has its keys"),
@@ -213,7 +218,7 @@ fn drained_node(node: &NodeView, view: &ClusterView) -> Option<Finding> {
         ("leaving", true) if view.servers.is_some() => (
             format!("{id} is drained: other backends get its keys"),
             format!(
-                "stop it when it has handed its values over; `ringway activate {id}` takes the drain back"
+                "stop it when its values are needed no more; `ringway activate {id}` takes the drain back"
             ),
         ),
         ("leaving", true) if view.backends.iter().any(|list| list.source.ends_with(".kubernetes")) => (

@@ -86,8 +86,9 @@ const AWAITED_WORDS = {
   unknown: 'it is not ready yet',
 };
 function drawMoves(S, mayOrder) {
-  const { moves } = S;
-  $('moves').hidden = !moves;
+  const { moves } = S, stores = S.backends?.stores;
+  $('moves').hidden = !moves && !stores;
+  if (stores) return drawStoreMoves(stores, mayOrder);
   if (!moves) return;
   const { paused_by: pausedBy } = moves, ready = readyToMove(S);
   say($('pace'), paceOf(moves, ready));
@@ -105,6 +106,22 @@ function drawMoves(S, mayOrder) {
   if (pausedBy) flow.push(el('li', { 'data-k': 'resume' }, order('Resume', 'resume')));
   show('flow', ...flow);
   show('pause', pausedBy ? null : order('Pause', 'pause'));
+}
+
+/* The moves between stores whose companions run with --store. */
+function drawStoreMoves({ stores, is_settled: isSettled, is_paused: isPaused }, mayOrder) {
+  const sum = (name) => stores.reduce((total, store) => total + store[name], 0);
+  const copied = `${many(sum('values_copied'), 'value')} and ${size(sum('bytes_copied'))} copied.`;
+  const left = `${many(sum('partitions_to_move'), 'partition')} to go, ${copied}`;
+  say($('pace'), (isPaused ? 'Paused. ' : '') + (isSettled ? 'Nothing.' : left));
+  const busy = stores.filter((store) => store.partitions_to_move || store.partitions_to_clean);
+  const flow = firstOf(busy, 'store', (store) => el('li', { 'data-k': store.name },
+    icon(store.problem ? 'note' : 'busy'),
+    store.partitions_to_move ? `from ${store.name}` : `${store.name} has values of partitions in transit`,
+    end(`${many(store.values_left, 'value')} left`)));
+  const order = (text, path) => button(text, 'pause', path, { disabled: !mayOrder });
+  show('flow', ...flow, isPaused ? el('li', { 'data-k': 'resume' }, order('Resume', 'resume')) : null);
+  show('pause', isPaused ? null : order('Pause', 'pause'));
 }
 
 function paceOf({ to_move: toMove, under_way: underWay, per_second: pace, paused_by: pausedBy }, ready) {

@@ -133,7 +133,9 @@ function serverDialog(S, node) {
     ...findings.map(({ fault, next }) => el('p', {}, ...withCode(sentence(fault, [id]) + ' '), nextStep(next, [id]))),
     el('h3', {}, 'May I stop it for a few minutes?'), el('ul', {}, stop),
     el('h3', {}, 'How do I take it out for good?'),
-    companion ? el('p', {}, el('code', {}, `ringway drain ${id}`), failsOver ? ' gives its keys to the other backends.'
+    companion ? el('p', {}, el('code', {}, `ringway drain ${id}${S.backends.stores ? ' --wait' : ''}`),
+      S.backends.stores ? ' moves its values to the other stores.'
+      : failsOver ? ' gives its keys to the other backends.'
       : hasRoutes ? ', a copy of its data and a commit give its keys to the other backends.'
       : ', and a commit with --move, give its keys to the other servers.',
       ' Then stop its companion. For a backend that is '

@@ -30,6 +30,7 @@ pub(crate) mod restart;
 pub(crate) mod restore;
 pub(crate) mod sim;
 pub(crate) mod status;
+mod stores;
 pub(crate) mod top;
 mod watch;
 

@@ -73,13 +73,15 @@ async fn order_under_way(
     let map: MapView = admin.get("/v1/map").await?;
     let members: MembersView = admin.get("/v1/members").await?;
     let is_announced = members.backends.is_some();
+    let is_store = members.backends.as_ref().is_some_and(|backends| backends.stores.is_some());
     // Only an operator's order keeps such a server out.
     if members.backends.is_some_and(|it| it.companions.get(id).is_some_and(|server| server.will_return)) {
         return Ok(None);
     }
     let node = map.nodes.into_iter().find(|node| node.id == id && node.phase == phase);
     Ok(node.map(|node| OrderView {
-        is_without_data: map.claims.is_none(),
+        is_without_data: map.claims.is_none() && !is_store,
+        is_store,
         is_announced,
         needs_commit: false,
         node: node.id,
@@ -100,6 +102,11 @@ fn order_text(verb: OrderVerb, order: &OrderView, is_waiting: bool) -> String {
             order.phase,
             if is_waiting { ". This command waits until then" } else { "" }
         ),
+        OrderVerb::Drain if order.is_store => {
+            format!(
+                "{node} is drained: its values move to the other stores. Stop it only when it is empty{follow_hint}\n"
+            )
+        }
         OrderVerb::Drain if order.is_announced => {
             format!(
                 "{node} is drained: other backends get its keys. It runs on until you stop its companion{follow_hint}\n"

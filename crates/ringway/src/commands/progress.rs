@@ -10,7 +10,7 @@ use ringway_admin::text;
 use ringway_admin::{CommitView, OrderView};
 use ringway_member::clock::Clock;
 
-use crate::commands::status;
+use crate::commands::{status, stores};
 use crate::exit::Failure;
 use crate::log;
 use crate::progress_line::estimate;
@@ -78,7 +78,7 @@ impl Goal {
 
     fn closing_line(&self) -> &'static str {
         if self.orders.iter().any(|order| order.is_announced && order.phase == "leaving") {
-            "the keys have new owners; ringway cannot see the values, so stop a store only when it has handed them over"
+            "the keys have new owners; their values have stayed, because the companion runs without --store"
         } else {
             "done"
         }
@@ -105,6 +105,9 @@ impl Goal {
 /// # Errors
 /// Exit code 4 when the listener stops answering; 5 when another order replaces one of these.
 pub(super) async fn wait_for(admin: &mut AdminClient, goal: &Goal, is_quiet: bool) -> Result<(), Failure> {
+    if goal.orders.iter().any(|order| order.is_store) {
+        return stores::wait_for(admin, &goal.orders, is_quiet).await;
+    }
     let mut report = ProgressReport::default();
     let mut overridden_since = None;
     loop {

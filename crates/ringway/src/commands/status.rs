@@ -25,6 +25,7 @@ use serde::Serialize;
 use crate::cli::StatusArgs;
 use crate::commands::pools;
 use crate::commands::print;
+use crate::commands::stores;
 use crate::commands::watch::{self, Output, Repeat};
 use crate::exit::{self, Failure};
 use crate::log;
@@ -436,6 +437,7 @@ fn render_backends(backends: &BackendsView, map: &MapView) -> String {
         let state = if is_stopped { "gets no requests" } else { "fails its health check" };
         out.push_str(&format!("{id} {state}: {problem}\n"));
     }
+    out.extend(backends.stores.iter().map(|view| format!("\n{}", stores::render(view))));
     out.extend(backends.notes.iter().map(|note| format!("{}\n", printable(note))));
     out
 }

@@ -1,7 +1,7 @@
 //! The processes that a companion starts. Each has a process group of its own, so that Ctrl-C does not reach a server
 //! before the proxies know of its stop.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::io;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, ExitCode, ExitStatus, Stdio};
@@ -110,14 +110,6 @@ pub(super) fn outlive_passed_signals() -> io::Result<()> {
 
 fn listen(signal: Signal) -> io::Result<(unix::Signal, Signal)> {
     unix::signal(SignalKind::from_raw(signal.as_raw())).map(|it| (it, signal))
-}
-
-/// Whether a shell command succeeds. A command that cannot be run is logged, and does not.
-pub(super) async fn succeeds(command: &OsStr) -> bool {
-    let status = async { Child::start(&["sh".into(), "-c".into(), command.into()])?.wait().await }.await;
-    status
-        .inspect_err(|error| tracing::warn!(%error, ?command, "the command cannot be run"))
-        .is_ok_and(|it| it.success())
 }
 
 /// Replaces this process by a command, which gets SIGTERM when the parent ends.

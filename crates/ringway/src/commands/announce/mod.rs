@@ -3,6 +3,8 @@
 
 mod child;
 mod setup;
+mod stop;
+mod store;
 
 use std::convert::Infallible;
 use std::ffi::OsString;
@@ -16,16 +18,18 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 use ringway_backends::{CheckConnector, CheckOrder, HealthOptions, HttpProbe, Probe};
+use ringway_companion::{CompanionOptions, StoreCompanion};
 use ringway_control::servers::{self, AnnouncedServer};
 use ringway_control::{Announcement, CompanionCommand, OrderPhase, Readiness};
 use ringway_member::clock::wall_generation;
-use ringway_member::{Fatal, FatalReason, Goodbye, Member};
+use ringway_member::{Fatal, FatalReason, Member};
 use ringway_topology::{ClusterName, NodeId, Weight, ZoneName};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::child::Child;
 pub(crate) use self::child::{ChildArgs, become_child};
 use self::setup::StateDir;
+use self::store::StoreArgs;
 use super::addresses;
 use crate::exit::Failure;
 use crate::process::ready_file::ReadyFile;
@@ -35,8 +39,8 @@ use crate::process::{StopSignals, service_manager};
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The server of a killed companion has this long to free its port.
 const PORT_PATIENCE: Duration = Duration::from_secs(10);
-/// Pause between two runs of `--handed-over`.
-const HAND_OVER_INTERVAL: Duration = Duration::from_secs(1);
+/// Gossip brings an order within this time.
+const ORDER_INTERVAL: Duration = Duration::from_secs(1);
 /// Time until the first log line about a wait, and between later ones.
 const WARNING_INTERVALS: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(60)];
 
@@ -46,7 +50,7 @@ pub(crate) struct AnnounceArgs {
     /// The backend's name, which is unique in the group. Keys belong to it, so it must stay the same in every start.
     #[arg(long, value_name = "NAME")]
     name: NodeId,
-    /// Where the backend takes requests. A port alone is one at this companion's address.
+    /// Where the backend takes requests. A port alone is one at this companion's address; with --store, on loopback.
     #[arg(long, value_name = "[IP:]PORT", value_parser = setup::serve_address)]
     serve: SocketAddr,
     /// A directory for this companion alone, in which it remembers the group.
@@ -83,12 +87,6 @@ pub(crate) struct AnnounceArgs {
     /// At SIGTERM, first give the backend's keys to the others. The next start takes them back.
     #[arg(long)]
     leave: bool,
-    /// With --leave: a shell command that succeeds once the backend has handed all its values over.
-    #[arg(long, value_name = "COMMAND", requires = "leave")]
-    handed_over: Option<OsString>,
-    /// The longest wait for --handed-over.
-    #[arg(long, value_name = "TIME", default_value = "10m", requires = "handed_over", value_parser = setup::time)]
-    leave_timeout: Duration,
     /// For caches: the others evict this backend after its companion has been gone for this long. Its return undoes that.
     #[arg(long, value_name = "TIME", value_parser = setup::eviction_time)]
     evict_after: Option<Duration>,
@@ -98,6 +96,8 @@ pub(crate) struct AnnounceArgs {
     /// The backend's command, which must stay in the foreground. Without one, the backend runs by itself.
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<OsString>,
+    #[command(flatten)]
+    store: StoreArgs,
 }
 
 /// Runs a companion until a signal arrives, or its server ends.
@@ -114,8 +114,18 @@ pub(crate) fn run(args: AnnounceArgs, pool: Option<ClusterName>) -> Result<ExitC
         dir.check_refusal()?;
         let ready_file = args.ready_file.as_deref().map(ReadyFile::claim).transpose()?;
         let (options, server) = setup::member_options(&args, pool, &dir).await.map_err(Failure::bad_input)?;
+        let store_options =
+            store::options(&args, &server, options.gossip_listen).map_err(Failure::bad_input)?;
         let member = Member::start(options).await.context("--listen and --dir")?;
-        let mut companion = Companion { args: &args, server, member, child: None, is_announced: false };
+        let mut companion = Companion {
+            args: &args,
+            server,
+            store_options,
+            member,
+            child: None,
+            store: None,
+            is_announced: false,
+        };
         let (readiness, failure) = (companion.member.readiness(), failure_of_member(&companion.member, &dir));
         let end = tokio::select! {
             end = companion.serve(&dir, ready_file.as_ref()) => end.map(Some),
@@ -138,8 +148,12 @@ pub(crate) fn run(args: AnnounceArgs, pool: Option<ClusterName>) -> Result<ExitC
 struct Companion<'a> {
     args: &'a AnnounceArgs,
     server: Announcement,
+    /// `None` without `--store`.
+    store_options: Option<CompanionOptions>,
     member: Member,
     child: Option<Child>,
+    /// Takes the store's requests, once the store runs.
+    store: Option<StoreCompanion>,
     is_announced: bool,
 }
 
@@ -158,14 +172,20 @@ impl Companion<'_> {
             self.server.name_turn = servers::next_name_turn(&known, &self.server.id, unix_seconds);
         }
         self.check_name_and_address(dir).await?;
+        let backend = self.backend();
         if !self.args.command.is_empty() {
-            self.wait_for_free_port().await?;
+            wait_for_free_port(&backend).await?;
             self.claim_address().await;
             self.child = Some(Child::start(&self.args.command)?);
+        } else if self.store_options.is_some() {
+            self.claim_address().await;
         }
-        let (member, server, is_announced) = (&self.member, &self.server, &mut self.is_announced);
+        let Self { args, server, store_options, member, store, is_announced, .. } = self;
         let announce = async {
-            wait_for_server(server, self.args.check.as_deref()).await;
+            wait_for_server(&backend, args.check.as_deref()).await;
+            if let Some(options) = store_options.clone() {
+                *store = Some(StoreCompanion::start(options, member).await.map_err(store::failure)?);
+            }
             let known = member.view().servers.clone().unwrap_or_default();
             servers::admit(&known, server, !dir.is_new()).map_err(Failure::refused)?;
             dir.keep_name(server)?;
@@ -187,7 +207,10 @@ impl Companion<'_> {
                 "id": server.id.as_str(), "pool": server.pool.as_str(), "address": server.address, "gossip": member.advertised_addr(),
             });
             ready_file.map(|file| file.write(&addresses)).transpose()?;
-            Ok::<_, Failure>(log_orders(member, &server.id).await)
+            match store {
+                Some(store) => Err(Failure::refused(store.failure().await)),
+                None => Ok(log_orders(member, &server.id).await),
+            }
         };
         let status = tokio::select! {
             never = announce => match never? {},
@@ -234,6 +257,9 @@ impl Companion<'_> {
     async fn check_name_and_address(&self, dir: &StateDir) -> Result<(), Failure> {
         let known = self.member.view().servers.clone().unwrap_or_default();
         servers::admit(&known, &self.server, !dir.is_new()).map_err(Failure::refused)?;
+        if self.store_options.is_none() {
+            servers::admit_without_store(&known, &self.server).map_err(Failure::refused)?;
+        }
         let is_namesake = |it: &&AnnouncedServer| {
             let is_running = it.is_listed() && !it.record.is_stopped && it.displaced_by.is_none();
             it.id() == &self.server.id && it.record.server.address != self.server.address && is_running
@@ -248,19 +274,10 @@ impl Companion<'_> {
         }
     }
 
-    /// Another process at the port would pass the server's check.
-    async fn wait_for_free_port(&self) -> Result<(), Failure> {
-        let is_free = async {
-            while check(&self.server, None).await.is_ok() {
-                sleep(CHECK_INTERVAL).await;
-            }
-        };
-        timeout(PORT_PATIENCE, is_free).await.map_err(|_| {
-            Failure::refused(format!(
-                "another process listens at {}; stop it, correct --serve, or leave out the command to announce that process",
-                self.server.address
-            ))
-        })
+    /// The server at its own address. That of a store is not the announced one.
+    fn backend(&self) -> Announcement {
+        let address = self.store_options.as_ref().map_or(self.server.address, |store| store.store_address);
+        Announcement { address, ..self.server.clone() }
     }
 
     /// Keeps the requests of the address's former server away from this one.
@@ -271,102 +288,21 @@ impl Companion<'_> {
             sleep(self.args.grace).await;
         }
     }
+}
 
-    /// Tells the proxies, and then ends the server. Returns the companion's exit code.
-    async fn stop(
-        mut self,
-        end: &Result<Option<ExitStatus>, Failure>,
-        signals: &mut StopSignals,
-    ) -> ExitCode {
-        let AnnounceArgs { grace, stop_timeout, leave, leave_timeout, .. } = *self.args;
-        let is_planned = matches!(end, Ok(None)) && self.is_announced;
-        service_manager::stopping(
-            2 * grace + stop_timeout + if leave { leave_timeout + stop_timeout } else { Duration::ZERO },
-        );
-        let (mut hand_over, mut child) = (Ok(None), self.child.take());
-        if is_planned && leave {
-            hand_over = tokio::select! {
-                result = self.leave() => result,
-                _ = end_of(&mut child) => Err("the backend has ended"),
-                _ = self.member.fatal() => Err("this companion has failed or was replaced"),
-                _ = signals.next() => Err("another signal has arrived"),
-            };
+/// Another process at the port would pass the server's check.
+async fn wait_for_free_port(server: &Announcement) -> Result<(), Failure> {
+    let is_free = async {
+        while check(server, None).await.is_ok() {
+            sleep(CHECK_INTERVAL).await;
         }
-        self.member.handle().companion(CompanionCommand::Stop).await;
-        if is_planned {
-            let _ = timeout(grace, signals.next()).await;
-        }
-        if let Ok(Some(command)) = hand_over {
-            let is_empty = tokio::select! {
-                result = timeout(stop_timeout, child::succeeds(command)) => result == Ok(true),
-                _ = signals.next() => false,
-            };
-            if !is_empty {
-                hand_over = Err(
-                    "it has failed after a success: a late upload may have left a value that becomes outdated",
-                );
-            }
-        }
-        let mut code = ExitCode::SUCCESS;
-        if let (Err(cause), Some(_)) = (hand_over, &self.args.handed_over) {
-            tracing::error!(
-                cause,
-                "--handed-over has not succeeded; the backend's remaining values are not found until it starts again"
-            );
-            code = ExitCode::FAILURE;
-        }
-        let status = match child.filter(|_| !matches!(end, Ok(Some(_)))) {
-            Some(child) => child.stop(timeout(stop_timeout, signals.next())).await,
-            None => None,
-        };
-        self.member.shutdown(Goodbye::Leave).await;
-        tracing::info!("stopped");
-        status.filter(|status| !status.success()).map_or(code, exit_code)
-    }
-
-    /// Drains the server, and waits until it has handed its values over. Returns the command that has said so.
-    /// Fails if that takes too long.
-    async fn leave(&self) -> Result<Option<&OsString>, &'static str> {
-        // `None`: no other backend is active.
-        let does_heir_run = || {
-            let view = self.member.view();
-            let heirs = servers::heirs(view.servers.as_deref().unwrap_or_default(), &self.server);
-            heirs.map(|heir| heir.has_companion() && !heir.record.is_stopped).max()
-        };
-        let has_heir = || does_heir_run() == Some(true);
-        // The last store keeps its keys with its values. Otherwise the next one to start would respond with 404.
-        if self.args.handed_over.is_none() || has_heir() {
-            self.member.handle().companion(CompanionCommand::Leave).await;
-        }
-        let deadline = Instant::now() + self.args.leave_timeout;
-        sleep(self.args.grace.max(HAND_OVER_INTERVAL)).await;
-        loop {
-            if own_phase(&self.member, &self.server.id) == OrderPhase::Active {
-                tracing::warn!(
-                    "the drain was taken back, or no other backend is left: this one keeps its keys"
-                );
-                let has_failed = self.args.handed_over.is_some() && does_heir_run() == Some(false);
-                return if has_failed { Err("none of the other backends runs") } else { Ok(None) };
-            }
-            let Some(command) = &self.args.handed_over else { return Ok(None) };
-            match tokio::time::timeout_at(deadline, child::succeeds(command)).await {
-                Ok(true) => {
-                    tracing::info!("the backend has handed its values over");
-                    return Ok(Some(command));
-                }
-                Ok(false) if !has_heir() => {
-                    // Stores that stop together have each seen the other one as active.
-                    self.member.handle().companion(CompanionCommand::Stay).await;
-                    sleep(HAND_OVER_INTERVAL).await;
-                    if own_phase(&self.member, &self.server.id) != OrderPhase::Active {
-                        return Err("no active backend is left to take the values");
-                    }
-                }
-                Ok(false) if Instant::now() < deadline => sleep(HAND_OVER_INTERVAL).await,
-                _ => return Err("--leave-timeout has passed"),
-            }
-        }
-    }
+    };
+    timeout(PORT_PATIENCE, is_free).await.map_err(|_| {
+        Failure::refused(format!(
+            "another process listens at {}; stop it, correct --serve, or leave out the command to announce that process",
+            server.address
+        ))
+    })
 }
 
 /// Waits for the end of the server, if it is a child.
@@ -377,7 +313,7 @@ async fn end_of(child: &mut Option<Child>) -> std::io::Result<ExitStatus> {
     }
 }
 
-/// Waits for the first good check, at the announced address.
+/// Waits for the first good check.
 async fn wait_for_server(server: &Announcement, path: Option<&str>) {
     let mut warnings = Warnings::new();
     while let Err(problem) = check(server, path).await {
@@ -402,13 +338,13 @@ async fn log_orders(member: &Member, id: &NodeId) -> Infallible {
     let mut last = OrderPhase::Active;
     loop {
         // By then, the plane has ended the orders that a return ends.
-        sleep(HAND_OVER_INTERVAL).await;
+        sleep(ORDER_INTERVAL).await;
         let phase = own_phase(member, id);
         match phase {
             _ if std::mem::replace(&mut last, phase) == phase => {}
             OrderPhase::Active => {}
             OrderPhase::Leaving => {
-                tracing::warn!("the backend is drained; stop it only when its values have moved")
+                tracing::warn!("the backend is drained; without --store, its values stay here")
             }
             OrderPhase::Evicted => {
                 tracing::warn!(

@@ -16,7 +16,7 @@ use ringway_member::lookup::lookup;
 use ringway_member::{Member, MemberOptions, advertise_ip};
 use ringway_topology::{ClusterName, NodeId, Weight};
 
-use super::AnnounceArgs;
+use super::{AnnounceArgs, store};
 use crate::commands::addresses;
 use crate::exit::Failure;
 use crate::process::VERSION;
@@ -154,6 +154,9 @@ pub(super) async fn member_options(
         );
     }
     let mut address = args.serve;
+    if args.store.store.is_some() {
+        address = SocketAddr::new(own_ip, store::port(&args.store, listen)?);
+    }
     if address.ip().is_unspecified() {
         address.set_ip(own_ip);
     }
@@ -205,10 +208,14 @@ pub(super) async fn member_options(
 }
 
 fn read_keyring(path: &Path) -> anyhow::Result<KeyringFile> {
+    Ok(KeyringFile::parse(&read_secret(path)?)?)
+}
+
+pub(super) fn read_secret(path: &Path) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
     File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "it is larger than {} KiB", FILE_BYTES_MAX >> 10);
-    Ok(KeyringFile::parse(&ringway_config::decode_secret(&bytes).map_err(anyhow::Error::msg)?)?)
+    ringway_config::decode_secret(&bytes).map_err(anyhow::Error::msg)
 }
 
 /// Whether this member is the first seed, or has none. Waits until that seed's name resolves.
@@ -249,6 +256,10 @@ pub(super) fn seed(text: &str) -> Result<String, String> {
     parsed
         .map(|seed| seed.to_string())
         .map_err(|problem| format!("{problem}; write it like `10.0.0.11:{GOSSIP_PORT}`"))
+}
+
+pub(super) fn name(text: &str) -> Result<NodeId, String> {
+    NodeId::new(text.trim()).map_err(|error| error.to_string())
 }
 
 pub(super) fn weight(text: &str) -> Result<Weight, String> {

@@ -9,10 +9,8 @@ pools:
       # Every companion and every proxy needs a copy. Any host with it can announce a backend.
       keyring_file: group.key
     # Each key has one backend. While that backend is down, its requests wait or fail, and reach no other one. For
-    # caches, write `true`, and take `misses` out.
+    # caches, write `true`, and announce them without `--store`.
     failover: false
-    # After a backend has joined, the proxy also looks for a value at the other backends.
-    misses: { ask_former_owner: 168h }
 
 listen:
   # Clients. 0.0.0.0:8080 accepts them from other machines, too.
@@ -21,5 +19,5 @@ listen:
   admin: 127.0.0.1:8081
 
 routes:
-  # The key is the path.
+  # The key is the path, as it is for the companions without `--key`.
   - { key: { path: name }, match: { path: "/{name...}" }, pool: blobs }

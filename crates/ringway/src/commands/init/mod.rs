@@ -32,7 +32,7 @@ pub(crate) enum Setup {
     Redis,
     /// A proxy that sends each tenant to the pool that a table names.
     Table,
-    /// A proxy in front of backends that `ringway announce` announces, and the key of their group.
+    /// A proxy in front of stores whose values `ringway announce` moves, and the key of their group.
     Announce,
     /// Three storage nodes that hold data, and a proxy.
     Store,
@@ -73,8 +73,7 @@ impl Setup {
             Self::Announce => vec![
                 proxy(include_str!("announce.yaml")),
                 data(KEYRING, ""),
-                data("blob-1/hello", "blob-1\n"),
-                data("blob-2/hello", "blob-2\n"),
+                data("store.py", include_str!("store.py")),
             ],
             Self::Store => (1..=NODES).map(node).chain([proxy(include_str!("store-proxy.yaml"))]).collect(),
         }
@@ -93,10 +92,10 @@ impl Setup {
         let announced = |number: u16| {
             let (name, port) = (format!("blob-{number}"), 3000 + number);
             format!(
-                "ringway announce --name {name} --pool blobs --serve {port} --dir state/{name} --listen 127.0.0.1:{} --join \
-                 127.0.0.1:7946,127.0.0.1:7947 -- {}",
-                7945 + number,
-                web((&name, port))
+                "ringway announce --name {name} --pool blobs --store 'python3 store.py list {name}' --serve {port} \
+                 --founders blob-1,blob-2 --dir state/{name} --listen 127.0.0.1:{} --join 127.0.0.1:7946,127.0.0.1:7947 \
+                 -- python3 store.py serve {name} 127.0.0.1:{port} &",
+                7945 + number
             )
         };
         match self {
@@ -111,9 +110,12 @@ impl Setup {
     fn client_commands(self) -> &'static [&'static str] {
         match self {
             Self::Redis => &["redis-cli -h 127.0.0.1 SET user:7 hello", "ringway status"],
-            Self::Announce => {
-                &["ringway status --wait", "curl http://127.0.0.1:8080/hello", "ringway members"]
-            }
+            Self::Announce => &[
+                "ringway status --wait",
+                "curl -X PUT -d world http://127.0.0.1:8080/hello",
+                "ringway drain blob-1 --wait",
+                "curl http://127.0.0.1:8080/hello",
+            ],
             Self::Table => &[
                 "curl -H 'X-Tenant: acme' http://127.0.0.1:8080/",
                 "curl -H 'X-Tenant: initech' http://127.0.0.1:8080/",
@@ -143,7 +145,7 @@ pub(crate) fn run(args: &InitArgs) -> Result<ExitCode, Failure> {
     let mut steps = args.setup.server_commands();
     let instruction = match steps.is_empty() {
         _ if args.setup == Setup::Announce => {
-            "Run these commands in the same directory.\nThe command of your own backend goes after each `--`"
+            "Run these commands in the same directory.\nThe command of your own store goes after each `--`; for WebDAV or S3, write `--store webdav` or `--store s3`"
         }
         true => "Edit the addresses, then run these commands in the same directory",
         false => {

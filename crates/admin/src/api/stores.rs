@@ -1,0 +1,62 @@
+//! The response of `/v1/stores`.
+
+use serde::{Deserialize, Serialize};
+
+/// A pool whose companions move the values.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoresView {
+    /// Every partition is at its desired owner, and nowhere else.
+    pub is_settled: bool,
+    /// An operator has paused the moves.
+    pub is_paused: bool,
+    /// The stores that are not gone, ascending by name.
+    pub stores: Vec<StoreView>,
+}
+
+/// One store, by the last report of its companion.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreView {
+    /// The announced name.
+    pub name: String,
+    /// `serving`, `waiting` or `down`.
+    pub state: String,
+    /// `active`, `leaving` or `evicted`.
+    pub phase: String,
+    /// The weight in the placement.
+    pub weight: u32,
+    /// The partitions that it owns.
+    pub partitions: u64,
+    /// Those of them that other stores are to get.
+    pub partitions_to_move: u64,
+    /// The partitions that it has values of, and does not own: arriving ones, and those that it has given away.
+    pub partitions_to_clean: u64,
+    /// The listed values that it has yet to copy or delete.
+    pub values_left: u64,
+    /// The values that it has copied to other stores since its companion's start.
+    pub values_copied: u64,
+    /// The bytes of these values.
+    pub bytes_copied: u64,
+    /// It owns nothing and has no leftovers, under the present placement.
+    pub is_empty: bool,
+    /// What keeps it from serving, or one of its moves from going on.
+    pub problem: Option<String>,
+}
+
+impl StoresView {
+    /// What is left of the moves, and what is done, as a clause.
+    #[must_use]
+    pub fn progress(&self) -> String {
+        let sum = |count: fn(&StoreView) -> u64| self.stores.iter().map(count).sum::<u64>();
+        let left = match (sum(|it| it.partitions_to_move), sum(|it| it.partitions_to_clean)) {
+            (0, 0) => return "the stores have yet to report".to_owned(),
+            (0, to_clean) => format!("the old values of {to_clean} partitions are yet to be deleted"),
+            (to_move, _) => format!("{to_move} partitions to go"),
+        };
+        let bytes = crate::text::bytes(sum(|it| it.bytes_copied));
+        format!(
+            "{left}, {} listed values left, {} values and {bytes} copied",
+            sum(|it| it.values_left),
+            sum(|it| it.values_copied)
+        )
+    }
+}

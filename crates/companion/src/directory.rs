@@ -1,0 +1,276 @@
+//! What a companion keeps in its directory for its store. All calls block.
+//!
+//! | file | content |
+//! |---|---|
+//! | `store-ledger` | format 1: the store's id, the founding, the key, the claims, the transits, and a checksum |
+//! | `store-stopped` | exists while no process runs, if the last one has left no write open |
+//! | `store-journals/MOVE` | each path that a move has copied, percent-encoded, on a line |
+
+use std::collections::btree_map::{BTreeMap, Entry};
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Write as _};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use ringway_codec::{put_bytes, put_varint};
+use ringway_control::Founding;
+use ringway_store_moves::{Ledger, MoveId, Ticket, Transit};
+use ringway_stores::StorePath;
+use ringway_topology::StoreId;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::wire::{self, Reader};
+
+const LEDGER_FILE: &str = "store-ledger";
+const STOPPED_FILE: &str = "store-stopped";
+const JOURNALS: &str = "store-journals";
+const LEDGER_START: &[u8] = b"ringway store ledger 1\n";
+
+#[derive(Debug)]
+pub(crate) struct Directory {
+    path: PathBuf,
+    /// Every journal. Those of earlier processes have no writer.
+    journals: Mutex<BTreeMap<MoveId, Option<BufWriter<File>>>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct LedgerFile {
+    pub(crate) store: StoreId,
+    pub(crate) founding: Founding,
+    pub(crate) terms: String,
+    pub(crate) ledger: Ledger,
+}
+
+impl Directory {
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+        fs::create_dir_all(path.join(JOURNALS))?;
+        let mut journals = BTreeMap::new();
+        for entry in fs::read_dir(path.join(JOURNALS))? {
+            if let Ok(id) = u64::from_str_radix(&entry?.file_name().to_string_lossy(), 16) {
+                journals.insert(MoveId(id), None);
+            }
+        }
+        Ok(Self { path: path.to_owned(), journals: Mutex::new(journals) })
+    }
+
+    pub(crate) fn read_ledger(&self) -> io::Result<Option<LedgerFile>> {
+        let Some(bytes) = unless_missing(fs::read(self.path.join(LEDGER_FILE)))? else { return Ok(None) };
+        let damaged = |cause| {
+            io::Error::other(format!(
+                "{LEDGER_FILE} is damaged ({cause}); delete that file, and the other companions restore it"
+            ))
+        };
+        LedgerFile::decode(&bytes).map(Some).map_err(damaged)
+    }
+
+    /// Syncs the journals, and then replaces the ledger. After a crash, the old or the new one is there.
+    pub(crate) fn save(&self, ledger: &LedgerFile) -> io::Result<()> {
+        let mut journals = Vec::new();
+        for writer in self.journals().values_mut().flatten() {
+            writer.flush()?;
+            journals.push(writer.get_ref().try_clone()?);
+        }
+        if !journals.is_empty() {
+            journals.iter().try_for_each(File::sync_data)?;
+            File::open(self.path.join(JOURNALS))?.sync_all()?;
+        }
+        let temporary = self.path.join(LEDGER_FILE).with_extension("new");
+        let mut file = File::create(&temporary)?;
+        file.write_all(&ledger.encode())?;
+        file.sync_all()?;
+        fs::rename(temporary, self.path.join(LEDGER_FILE))?;
+        self.sync()
+    }
+
+    pub(crate) fn remove_ledger(&self) -> io::Result<()> {
+        unless_missing(fs::remove_file(self.path.join(LEDGER_FILE)))?;
+        self.sync()
+    }
+
+    /// Whether the last process has stopped without open writes. The next call says no, also after a crash.
+    pub(crate) fn take_clean_stop(&self) -> io::Result<bool> {
+        let was_clean = unless_missing(fs::remove_file(self.path.join(STOPPED_FILE)))?.is_some();
+        self.sync()?;
+        Ok(was_clean)
+    }
+
+    pub(crate) fn note_clean_stop(&self) -> io::Result<()> {
+        fs::write(self.path.join(STOPPED_FILE), "")
+    }
+
+    pub(crate) fn append(&self, journal: MoveId, path: &StorePath) -> io::Result<()> {
+        let mut journals = self.journals();
+        let writer = match journals.entry(journal) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert(Some(BufWriter::new(File::create(self.path_of(journal))?))),
+        };
+        let writer = writer.as_mut().expect("a move ends with its process");
+        // One write, so that a failure leaves no half line in front of the next one.
+        writer.write_all(format!("{path}\n").as_bytes())
+    }
+
+    /// `None` if the move has copied nothing.
+    pub(crate) fn read_journal(&self, journal: MoveId) -> io::Result<Option<File>> {
+        if let Some(Some(writer)) = self.journals().get_mut(&journal) {
+            writer.flush()?;
+        }
+        unless_missing(File::open(self.path_of(journal)))
+    }
+
+    pub(crate) fn journal_ids(&self) -> Vec<MoveId> {
+        self.journals().keys().copied().collect()
+    }
+
+    pub(crate) fn remove_journal(&self, journal: MoveId) -> io::Result<()> {
+        self.journals().remove(&journal);
+        fs::remove_file(self.path_of(journal))
+    }
+
+    fn path_of(&self, journal: MoveId) -> PathBuf {
+        self.path.join(JOURNALS).join(format!("{:016x}", journal.0))
+    }
+
+    fn journals(&self) -> MutexGuard<'_, BTreeMap<MoveId, Option<BufWriter<File>>>> {
+        self.journals.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        File::open(&self.path)?.sync_all()
+    }
+}
+
+impl LedgerFile {
+    fn encode(&self) -> Vec<u8> {
+        let mut out = LEDGER_START.to_vec();
+        out.extend(self.store.0.to_be_bytes());
+        out.extend(self.founding.0.to_be_bytes());
+        put_bytes(&mut out, self.terms.as_bytes());
+        wire::put_claims(
+            &mut out,
+            &Vec::from_iter(self.ledger.claims.iter().map(|(at, claim)| (*at, *claim))),
+        );
+        put_varint(&mut out, self.ledger.transits.len() as u64);
+        for (partition, transit) in &self.ledger.transits {
+            put_varint(&mut out, partition.0.into());
+            put_transit(&mut out, *transit);
+        }
+        out.extend(xxh3_64(&out).to_be_bytes());
+        out
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
+        let (content, checksum) = bytes.split_last_chunk().ok_or("it is cut short")?;
+        if xxh3_64(content) != u64::from_be_bytes(*checksum) {
+            return Err("its checksum is wrong");
+        }
+        let reader = &mut Reader::new(content.strip_prefix(LEDGER_START).ok_or("it has an unknown format")?);
+        let store = StoreId(reader.u128()?);
+        let founding = Founding(reader.u128()?);
+        let terms = String::from_utf8_lossy(reader.bytes(usize::MAX)?).into_owned();
+        let claims = wire::read_claims(reader)?.into_iter().collect();
+        let transits = reader
+            .list(1, usize::MAX, |reader| Ok((wire::read_partition(reader)?, read_transit(reader)?)))?;
+        reader.end()?;
+        Ok(Self {
+            store,
+            founding,
+            terms,
+            ledger: Ledger { claims, transits: transits.into_iter().collect() },
+        })
+    }
+}
+
+fn put_transit(out: &mut Vec<u8>, transit: Transit) {
+    let (kind, peer, move_id, ticket) = match transit {
+        Transit::Abandoned => return out.push(0),
+        Transit::Arriving { source, move_id, ticket } => (1, source, move_id, Some(ticket)),
+        Transit::Given { target, move_id, ticket } => (2, target, move_id, Some(ticket)),
+        Transit::Taken { target, move_id } => (3, target, move_id, None),
+    };
+    out.push(kind);
+    out.extend(peer.0.to_be_bytes());
+    out.extend(move_id.0.to_be_bytes());
+    if let Some(ticket) = ticket {
+        out.extend(ticket.0.to_be_bytes());
+    }
+}
+
+fn read_transit(reader: &mut Reader<'_>) -> Result<Transit, &'static str> {
+    let kind = reader.u8()?;
+    if kind == 0 {
+        return Ok(Transit::Abandoned);
+    }
+    let peer = StoreId(reader.u128()?);
+    let move_id = MoveId(reader.u64()?);
+    match kind {
+        1 => Ok(Transit::Arriving { source: peer, move_id, ticket: Ticket(reader.u64()?) }),
+        2 => Ok(Transit::Given { target: peer, move_id, ticket: Ticket(reader.u64()?) }),
+        3 => Ok(Transit::Taken { target: peer, move_id }),
+        _ => Err("it has an unknown transit"),
+    }
+}
+
+fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringway_topology::Partition;
+
+    use super::*;
+
+    fn ledger_file() -> LedgerFile {
+        let (peer, move_id, ticket) = (StoreId(2), MoveId(3), Ticket(4));
+        let transits = [
+            Transit::Abandoned,
+            Transit::Arriving { source: peer, move_id, ticket },
+            Transit::Given { target: peer, move_id, ticket },
+            Transit::Taken { target: peer, move_id },
+        ];
+        let mut ledger = Ledger::founded(&[peer, peer, StoreId(1), peer]);
+        ledger.transits = (0..).map(Partition).zip(transits).collect();
+        LedgerFile { store: StoreId(1), founding: Founding(5), terms: "/{key...}".to_owned(), ledger }
+    }
+
+    #[test]
+    fn ledger_of_format_1_opens() {
+        let bytes = include_bytes!("../tests/ledger-1");
+        assert_eq!(LedgerFile::decode(bytes), Ok(ledger_file()));
+        assert_eq!(ledger_file().encode(), bytes);
+    }
+
+    #[test]
+    fn ledger_with_any_changed_or_missing_byte_is_refused() {
+        let bytes = ledger_file().encode();
+        for at in 0..bytes.len() {
+            let mut changed = bytes.clone();
+            changed[at] ^= 1;
+            assert!(
+                LedgerFile::decode(&changed).is_err() && LedgerFile::decode(&bytes[..at]).is_err(),
+                "byte {at}"
+            );
+        }
+    }
+
+    #[test]
+    fn saved_journal_outlasts_a_crash_and_a_clean_stop_counts_once() {
+        let path = tempfile::tempdir().unwrap();
+        let directory = Directory::open(path.path()).unwrap();
+        directory.append(MoveId(3), &StorePath::new(b"/a\nb")).unwrap();
+        directory.save(&ledger_file()).unwrap();
+        directory.note_clean_stop().unwrap();
+        std::mem::forget(directory);
+
+        let directory = Directory::open(path.path()).unwrap();
+        assert_eq!(directory.read_ledger().unwrap(), Some(ledger_file()));
+        assert_eq!(directory.journal_ids(), [MoveId(3)]);
+        let journal = directory.read_journal(MoveId(3)).unwrap().unwrap();
+        assert_eq!(io::read_to_string(journal).unwrap(), "/a%0Ab\n");
+        assert!(directory.take_clean_stop().unwrap());
+        assert!(!directory.take_clean_stop().unwrap());
+    }
+}

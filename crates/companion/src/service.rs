@@ -1,0 +1,271 @@
+//! A client's request, on a worker thread: plan it, ask the mover, and pass it to the store or to the owner's companion.
+
+use std::cell::RefCell;
+use std::collections::HashSet;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use http::{HeaderValue, Request, Response, StatusCode, header};
+use http_body::Body as _;
+use ringway_http::body::{Body, UnparsedHead, UploadContinues};
+use ringway_http::edge::{ConnectionInfo, InspectedHeaders, WorkerService};
+use ringway_http::http1::unparsed_head;
+use ringway_http::out_of_line;
+use ringway_proxy::UnansweredWrite;
+use ringway_proxy::body::{follow_body, keep_until_end};
+use ringway_store_moves::{Access, Admission, RequestId};
+use ringway_stores::StorePath;
+use tokio::time::{Instant, timeout_at};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::inbox;
+use crate::requests::{KeyedRequest, Plan, Preparation, Refusal, RequestHead, UploadStep};
+use crate::routers::WorkerRouters;
+use crate::shared::{OpenRequest, Shared};
+
+/// Longest wait for the owner of a key. A proxy waits 15 s by default.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+/// A multipart upload waits this long for the switch of its bucket, which overlapping uploads would keep back for good.
+const UPLOAD_WAIT_MAX: Duration = Duration::from_secs(5);
+/// Largest number of collections that a worker remembers to exist.
+const KNOWN_COLLECTIONS_MAX: usize = 65_536;
+
+const NO_OWNER: Refusal =
+    unavailable("the owner of this key does not serve; `ringway status` names the cause");
+
+pub(crate) struct Service {
+    shared: Arc<Shared>,
+    routers: WorkerRouters,
+    /// Hashes of collections above the keys. No client and no move deletes those.
+    known_collections: RefCell<HashSet<u64>>,
+}
+
+enum Destination {
+    Store(RequestId),
+    Peer(SocketAddr),
+}
+
+type ServedRequest = OpenRequest<Arc<Shared>>;
+
+const fn unavailable(cause: &'static str) -> Refusal {
+    Refusal { status: StatusCode::SERVICE_UNAVAILABLE, cause }
+}
+
+impl WorkerService for Service {
+    async fn call(self: Rc<Self>, request: Request<Body>, connection: ConnectionInfo) -> Response<Body> {
+        if inbox::is_message(&request) {
+            return out_of_line(inbox::receive(&self.shared, request)).await;
+        }
+        self.serve(request, connection).await.unwrap_or_else(refuse)
+    }
+
+    fn wants(&self) -> InspectedHeaders {
+        self.routers.to_store.wants()
+    }
+}
+
+impl Service {
+    pub(crate) fn new(shared: Arc<Shared>, routers: WorkerRouters) -> Self {
+        Self { shared, routers, known_collections: RefCell::default() }
+    }
+
+    async fn serve(
+        &self,
+        mut request: Request<Body>,
+        connection: ConnectionInfo,
+    ) -> Result<Response<Body>, Refusal> {
+        let mut is_collection = false;
+        let (router, served) = loop {
+            let keyed = match self.plan(&mut request, is_collection)? {
+                Plan::Keyed(keyed) => keyed,
+                Plan::OwnStore => break (self.routers.to_store.clone(), None),
+                Plan::Created => return Ok(with_status(Response::default(), StatusCode::CREATED)),
+            };
+            let destination = match self.admit(&keyed, true) {
+                Some(destination) => destination,
+                None => out_of_line(self.wait(&keyed)).await?,
+            };
+            let mut open = match destination {
+                Destination::Store(id) => OpenRequest::new(Arc::clone(&self.shared), id),
+                Destination::Peer(address) => break (self.routers.to_peer(address), None),
+            };
+            match &keyed.preparation {
+                Preparation::None => {}
+                Preparation::Upload(step) => {
+                    if *step == UploadStep::Begin && self.shared.state().uploads.is_full() {
+                        open.settle();
+                        return Err(unavailable("too many multipart uploads are open"));
+                    }
+                }
+                Preparation::CreateCollection(path) => {
+                    if !self.known_collections.borrow().contains(&xxh3_64(path)) {
+                        out_of_line(self.create_collection(path, &mut request)).await;
+                    }
+                }
+                Preparation::ExamineCollection => {
+                    let path = StorePath::from_encoded(request.uri().path());
+                    let found = out_of_line(self.shared.store.is_collection(&path)).await;
+                    if !matches!(found, Ok(false)) {
+                        open.settle();
+                        is_collection =
+                            found.map_err(|_| unavailable("the store does not say what the path is"))?;
+                        continue;
+                    }
+                }
+            }
+            break (self.routers.to_store.clone(), Some((open, keyed)));
+        };
+        let mut response = router.serve(request, connection).await;
+        if let Some((open, keyed)) = served {
+            end_with_response(open, keyed, &mut response);
+        }
+        Ok(response)
+    }
+
+    fn plan(&self, request: &mut Request<Body>, is_collection: bool) -> Result<Plan, Refusal> {
+        with_head(request, |request, lines| {
+            self.shared.rules.plan(&RequestHead {
+                method: request.method(),
+                path: request.uri().path(),
+                query: request.uri().query().unwrap_or_default(),
+                field: |name| unparsed_head::values(request.headers(), lines, name),
+                is_collection,
+            })
+        })
+    }
+
+    /// `None`: the request waits.
+    fn admit(&self, request: &KeyedRequest, may_await_switch: bool) -> Option<Destination> {
+        let mut state = self.shared.state();
+        let begins_upload = request.preparation == Preparation::Upload(UploadStep::Begin);
+        if begins_upload && may_await_switch && state.mover.is_about_to_switch(request.partition) {
+            return None;
+        }
+        match state.mover.admit(self.shared.now(), request.partition, request.access.clone()) {
+            Admission::Serve(id) => {
+                state.served_count += 1;
+                Some(Destination::Store(id))
+            }
+            Admission::Forward(owner) => {
+                let address = state.peers.get(&owner)?.link.as_ref()?.address();
+                state.forwarded_count += 1;
+                Some(Destination::Peer(address))
+            }
+            Admission::Wait => None,
+        }
+    }
+
+    async fn wait(&self, request: &KeyedRequest) -> Result<Destination, Refusal> {
+        let started = Instant::now();
+        loop {
+            let mut woken = pin!(self.shared.wake.notified());
+            woken.as_mut().enable();
+            let waited = started.elapsed();
+            if let Some(destination) = self.admit(request, waited < UPLOAD_WAIT_MAX) {
+                return Ok(destination);
+            }
+            if waited >= WAIT_MAX {
+                return Err(NO_OWNER);
+            }
+            let limit = if waited < UPLOAD_WAIT_MAX { UPLOAD_WAIT_MAX } else { WAIT_MAX };
+            let _ = timeout_at(started + limit, woken).await;
+        }
+    }
+
+    /// Uses the client's credentials, so that a client without rights creates nothing. After a failure, the store's response
+    /// to the request itself names the cause.
+    async fn create_collection(&self, path: &[u8], request: &mut Request<Body>) {
+        let authorization = with_head(request, |request, lines| {
+            let value = unparsed_head::values(request.headers(), lines, header::AUTHORIZATION).next()?;
+            HeaderValue::from_bytes(value).ok()
+        });
+        let collection = StorePath::new(path);
+        let result = if authorization == self.shared.options.authorization {
+            self.shared.store.create_collections(&collection).await
+        } else {
+            self.shared.options.store(authorization).create_collections(&collection).await
+        };
+        if let Err(error) = result {
+            return tracing::debug!(%collection, %error, "a collection above the keys was not created");
+        }
+        let mut known = self.known_collections.borrow_mut();
+        if known.len() == KNOWN_COLLECTIONS_MAX {
+            known.clear();
+        }
+        known.insert(xxh3_64(path));
+    }
+}
+
+/// Lends a request with the header lines that its body carries.
+fn with_head<T>(
+    request: &mut Request<Body>,
+    look: impl FnOnce(&Request<Body>, Option<&unparsed_head::FieldLines>) -> T,
+) -> T {
+    let unparsed = request.body_mut().unparsed_head_mut().take();
+    let lines = match &unparsed {
+        Some(UnparsedHead::Request(lines)) => Some(lines),
+        _ => None,
+    };
+    let result = look(request, lines);
+    *request.body_mut().unparsed_head_mut() = unparsed;
+    result
+}
+
+/// Ends a request when the store can do nothing more for it.
+fn end_with_response(mut open: ServedRequest, request: KeyedRequest, response: &mut Response<Body>) {
+    if request.access == Access::Read {
+        return keep_until_end(response, open);
+    }
+    let status = response.status();
+    let extensions = response.extensions();
+    // A gateway's error says nothing of the server behind it.
+    let may_follow = extensions.get::<UnansweredWrite>().is_some()
+        || (status.is_success() && extensions.get::<UploadContinues>().is_some())
+        || [StatusCode::BAD_GATEWAY, StatusCode::GATEWAY_TIMEOUT].contains(&status);
+    if may_follow {
+        return;
+    }
+    if let (Preparation::Upload(step), Access::WriteValue(path)) = (request.preparation, request.access)
+        && status.is_success()
+    {
+        open.note_upload(path, step);
+    }
+    if response.body().size_hint().exact().is_some() {
+        return open.settle();
+    }
+    // S3 sends the head of a long copy or completion first, and works until the end of the body.
+    let mut open = Some(open);
+    follow_body(response, move |mut body, context| {
+        let frame = body.as_mut().poll_frame(context);
+        let has_ended = match &frame {
+            Poll::Ready(None) => true,
+            Poll::Ready(Some(Ok(_))) => body.is_end_stream(),
+            Poll::Ready(Some(Err(_))) | Poll::Pending => false,
+        };
+        if has_ended && let Some(mut open) = open.take() {
+            open.settle();
+        }
+        frame
+    });
+}
+
+/// A problem document (RFC 9457).
+pub(crate) fn refuse(Refusal { status, cause }: Refusal) -> Response<Body> {
+    let document =
+        serde_json::json!({ "title": status.canonical_reason(), "status": status.as_u16(), "detail": cause });
+    let mut response = Response::new(Body::from(document.to_string()));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+    if status == StatusCode::SERVICE_UNAVAILABLE {
+        response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+    }
+    with_status(response, status)
+}
+
+fn with_status(mut response: Response<Body>, status: StatusCode) -> Response<Body> {
+    *response.status_mut() = status;
+    response
+}

@@ -1,0 +1,120 @@
+//! The IO of the mover's tasks, apart from listings.
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use http::HeaderValue;
+use ringway_store_moves::{CopyHeader, Path, Problem, Request, Response, TaskResult};
+use ringway_stores::{Fingerprint, StoreError, StorePath, Value};
+use ringway_topology::{Partition, StoreId};
+
+use crate::identity::Marker;
+use crate::inbox::{MESSAGE, TOKEN, token_text};
+use crate::shared::Shared;
+use crate::wire::{self, Claims, Message, Reply};
+
+pub(crate) fn failed(cause: impl ToString) -> Problem {
+    Problem::Failed(cause.to_string())
+}
+
+pub(crate) async fn check_marker(shared: &Shared) -> Result<TaskResult, Problem> {
+    let text = shared.store.read_marker().await.map_err(failed)?;
+    let marker = text.as_deref().and_then(Marker::parse);
+    if marker.is_some_and(|marker| marker.store == shared.me) {
+        Ok(TaskResult::Done)
+    } else {
+        Err(Problem::WrongMarker)
+    }
+}
+
+pub(crate) async fn call(shared: &Shared, to: StoreId, request: Request) -> Result<TaskResult, Problem> {
+    match send(shared, to, &Message::Call(shared.me, request), None).await? {
+        (Reply::Response(response), _) => Ok(TaskResult::Response(response)),
+        (other, _) => Err(unexpected(&other)),
+    }
+}
+
+pub(crate) async fn fetch_claims(shared: &Shared, from: StoreId) -> Result<Claims, Problem> {
+    match send(shared, from, &Message::FetchClaims, None).await? {
+        (Reply::Response(Response::Claims(claims)), _) => Ok(claims),
+        (other, _) => Err(unexpected(&other)),
+    }
+}
+
+pub(crate) async fn copy(
+    shared: &Shared,
+    target: StoreId,
+    header: CopyHeader,
+    path: Path,
+) -> Result<TaskResult, Problem> {
+    let store_path = StorePath::new(&path);
+    let at_source = |error| failed(format!("a read at {} has failed: {error}", shared.options.name));
+    let mut value = shared.store.read(&store_path).await.map_err(at_source)?;
+    let bytes = value.as_ref().map(|value| value.length);
+    let metadata = value.as_mut().map(|value| std::mem::take(&mut value.headers));
+    match send(shared, target, &Message::Copy { header, path, metadata }, value).await? {
+        (Reply::Stored(stored), sent) if Some(stored) == sent => Ok(TaskResult::Copied { bytes }),
+        (Reply::Stored(_), _) => Err(failed(StoreError::Altered(store_path, "bytes".to_owned()))),
+        (Reply::Response(Response::Done), _) if bytes.is_none() => Ok(TaskResult::Copied { bytes }),
+        (other, _) => Err(unexpected(&other)),
+    }
+}
+
+/// Deletes a path of a [selection](crate::listings::select). The container of its key comes last, and takes the collections
+/// within it along.
+pub(crate) async fn delete(shared: &Shared, path: &[u8]) -> Result<(), StoreError> {
+    let Some((partition, key)) = shared.rules.locate(path) else { return Ok(()) };
+    if shared.rules.is_container(path) && path.len() > key.root.len() + 1 {
+        return Ok(());
+    }
+    delete_in_turn(shared, partition, &StorePath::new(path)).await
+}
+
+/// A container is examined, and then deleted with all below it. No copy may come in between, and earlier deletions end first.
+pub(crate) async fn delete_in_turn(
+    shared: &Shared,
+    partition: Partition,
+    path: &StorePath,
+) -> Result<(), StoreError> {
+    if shared.rules.is_container(path.as_bytes()) {
+        let _turn = shared.turn(partition).write().await;
+        shared.store.delete(path).await
+    } else {
+        let _turn = shared.turn(partition).read().await;
+        shared.store.delete(path).await
+    }
+}
+
+/// Returns the reply, and the fingerprint of the value if all of it was sent.
+pub(crate) async fn send(
+    shared: &Shared,
+    to: StoreId,
+    message: &Message,
+    value: Option<Value>,
+) -> Result<(Reply, Option<Fingerprint>), Problem> {
+    let peer = shared.state().peers.get(&to).cloned().ok_or(Problem::Busy)?;
+    let link = peer.link.ok_or_else(|| failed("its companion is stopped"))?;
+    let header = |text: String| HeaderValue::try_from(text).expect("the text is ASCII");
+    let mut value = match value {
+        Some(mut value) => {
+            value.headers.insert(MESSAGE, header(BASE64_STANDARD.encode(message.encode())));
+            value
+        }
+        None => Value::of_bytes(message.encode()),
+    };
+    value.headers.insert(TOKEN, header(token_text(peer.token)));
+    let (body, sent) = link.post(value).await.map_err(|error| match error {
+        // Gossip has not brought the token of a new process yet.
+        StoreError::Credentials(..) => Problem::Busy,
+        StoreError::Unreachable(error) | StoreError::NoResponse(error) => {
+            failed(format!("its companion at {} does not respond: {error}", link.address()))
+        }
+        error => failed(error),
+    })?;
+    let result =
+        wire::decode_result(&body).map_err(|cause| failed(format!("its companion replies with {cause}")))?;
+    result.map(|reply| (reply, sent))
+}
+
+fn unexpected(reply: &Reply) -> Problem {
+    failed(format!("its companion replies with {reply:?}"))
+}
