@@ -175,9 +175,9 @@ const _: () = {
 };
 const _: () = {
     use ringway_proxy::metrics::worker::{
-        BodyStall, ClaimHint, ConnectionEnd, ConnectionPhase, EdgeRejection, FormerOwner, HandshakeFailure,
-        HoldGuard, MethodClass, Misdirected, NODES_LABELLED_MAX, NodeMetrics, REASONS_LABELLED_MAX,
-        RouteLabel, StatusClass, TunnelEnd, UnknownOutcome, UpstreamConnectionGuard, WorkerMetrics,
+        BodyStall, ClaimHint, ConnectionEnd, ConnectionPhase, EdgeRejection, HandshakeFailure, HoldGuard,
+        MethodClass, Misdirected, NODES_LABELLED_MAX, NodeMetrics, REASONS_LABELLED_MAX, RouteLabel,
+        StatusClass, TunnelEnd, UnknownOutcome, UpstreamConnectionGuard, WorkerMetrics,
     };
 };
 const _: () = {

@@ -253,7 +253,7 @@ fn failed_replacement_that_starts_first_after_an_outage_brings_no_old_settings_b
 fn explain_names_no_other_server_for_the_only_copy_of_a_value() {
     let group = Group::new();
     let [_seed, mut stopped] = [1, 2].map(|number| group.cache(number, "web", ""));
-    let proxy = group.proxy("p1", "cluster: { replicas: 1 }\nbackends: { gossip: GROUP, misses: { ask_former_owner: 1h } }\nroutes: [{ key: { target: true } }]");
+    let proxy = group.proxy("p1", "cluster: { replicas: 1 }\nbackends: { gossip: GROUP, failover: false }\nroutes: [{ key: { target: true } }]");
     stopped.stop();
     proxy.wait_for_list("s1 s2:left");
     assert!((0..20).any(|key| proxy.operate(&format!("explain k{key}")).contains("requests get 503")));

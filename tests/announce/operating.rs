@@ -110,11 +110,11 @@ fn status_names_a_suspended_eviction_and_one_command_ends_it_in_all_pools() {
 
 #[test]
 #[ignore = "needs Python"]
-fn drained_server_serves_while_none_is_active_unless_the_pool_has_misses() {
+fn drained_server_serves_while_none_is_active_only_with_failover() {
     let group = Group::new();
     let (mut active, _drained) = (group.cache(1, "web", "--leave"), group.cache(2, "web", ""));
-    let with_misses = POOL.replace("failover: true", "replicas: 1, misses: {}") + "\nhold: { time: 100ms }";
-    let proxies @ [cache, store] = &[group.proxy("p1", POOL), group.proxy("p2", &with_misses)];
+    let without_failover = POOL.replace("failover: true", "failover: false") + "\nhold: { time: 100ms }";
+    let proxies @ [cache, store] = &[group.proxy("p1", POOL), group.proxy("p2", &without_failover)];
     cache.wait_for_list("s1 s2");
     cache.operate("drain s2");
     active.stop();

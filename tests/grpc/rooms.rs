@@ -41,7 +41,7 @@ fn streams_and_watches_follow_their_row_and_responses_to_complete_writes_stay() 
 }
 
 #[test]
-fn stream_leaves_a_drained_server_also_with_misses() {
+fn stream_leaves_a_drained_server() {
     let servers = ["a", "b"].map(GrpcServer::start);
     let file = tempfile::NamedTempFile::with_suffix(".yaml").unwrap();
     let drain = |name| {
@@ -52,7 +52,7 @@ fn stream_leaves_a_drained_server_also_with_misses() {
     };
     drain("b");
     let front = Front::with_file(&format!(
-        "backends: {{ file: {}, misses: {{ ask_former_owner: 1h }} }}\n{HTTP2}\n{BY_ROOM}\n",
+        "backends: {{ file: {}, failover: true }}\n{HTTP2}\n{BY_ROOM}\n",
         file.path().display()
     ));
     let mut talk = front.channel.talk("r").unwrap();

@@ -244,7 +244,6 @@ fn chart_demands_failover_only_where_the_configuration_needs_it() {
     for (settings, route) in [
         ("failover: false", by_host),
         ("slow_start: 10s", by_host),
-        ("misses: { ask_former_owner: 1h }", by_host),
         ("", "key: { sticky_cookie: visit }"),
         ("", "key: { host: true }, spread: true"),
         ("", "name: keyless"),

@@ -196,7 +196,7 @@ fn sticky_session_stays_at_a_terminating_pod_until_that_is_gone() {
 
 #[test]
 fn writes_to_a_store_with_one_copy_never_reach_another_pod() {
-    let (api, pods, proxy) = three_pods("misses: {}", &format!("{ROUTES}\ncluster: {{ replicas: 1 }}"));
+    let (api, pods, proxy) = three_pods("failover: false", &format!("{ROUTES}\ncluster: {{ replicas: 1 }}"));
     let owners = proxy.responders("POST", KEYS);
     api.set_pod("a", pods[0].address, Terminating);
     api.remove_pod("b");

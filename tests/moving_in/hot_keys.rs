@@ -200,11 +200,6 @@ fn spread_and_queue_are_refused_where_they_cannot_work() {
     };
     let spread = "key: { target: true }, spread: true";
     for (file, words) in [
-        (pool("misses: {}", spread), "together with `misses`"),
-        (
-            format!("backends: {{ list: {{ a: '127.0.0.1:1' }}, misses: {{}} }}\nroutes: [{{ {spread} }}]"),
-            "together with `misses`",
-        ),
         (
             format!("gossip: {{ seeds: ['127.0.0.1:1'] }}\nroutes: [{{ {spread} }}]"),
             "storage nodes serve only",

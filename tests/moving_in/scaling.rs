@@ -21,7 +21,7 @@ impl Site {
 }
 
 #[test]
-fn keys_stay_while_new_backends_refuse_connections_except_with_misses() {
+fn keys_stay_while_new_backends_refuse_connections() {
     let servers = ["a", "b", "c", "d"].map(echoing);
     let line = |at: usize, port| {
         format!("   {}: {{ address: '127.0.0.1:{port}', zone: z{} }}\n", &"abcdef"[at..=at], at % 3)
@@ -36,11 +36,6 @@ fn keys_stay_while_new_backends_refuse_connections_except_with_misses() {
     let members = || run_ok(&["members", "--admin", &site.proxy.admin]);
     eventually("both fail their checks", || (members().matches(" dead ").count() == 2).then_some(()));
     assert_eq!([&site.backends_of_keys("/"), &site.explained("choice")], [&before; 2]);
-
-    site.edit("routes", "  misses: { ask_former_owner: 1h }\nroutes");
-    let next_owners = site.backends_of_keys("/");
-    assert_ne!(next_owners, before);
-    assert_eq!(site.explained("choice"), next_owners);
 }
 
 #[test]
@@ -77,9 +72,5 @@ fn warming_backend_gets_few_requests_of_any_route_and_shows_in_the_views() {
 #[test]
 fn slow_start_is_refused_where_writes_must_reach_the_owner() {
     let file = |more| format!("pools: {{ p: {{ list: ['127.0.0.1:1'], {SLOW_START}, {more} }} }}\n");
-    assert_refused(
-        &file("misses: { ask_former_owner: 1h }"),
-        "slow_start: cannot be used together with `misses`",
-    );
     assert_refused(&file("redis: { listen: '127.0.0.1:2' }"), "slow_start: has no effect beside `redis`");
 }

@@ -144,7 +144,7 @@ pub(super) struct RoutingState {
     pub(super) access: Access,
     /// Ordinary servers that only fail, so that the next owners get their requests.
     pub(super) spared: BTreeSet<NodeIndex>,
-    /// `None` for storage nodes and with `misses`, where the owners come first.
+    /// `None` for storage nodes, where the owners come first.
     pub(super) ramp: Option<Arc<SharedRamp>>,
 }
 
@@ -307,7 +307,7 @@ pub(super) async fn request(
     let map = &state.sources.snapshot.load();
     let is_read = method.is_safe() || policy.is_some_and(|policy| policy.only_reads);
     let access = if is_read { Access::ReadPrimary } else { Access::Write };
-    let state = &RoutingState { access, ..state.routing_state(map, pool.as_deref()) };
+    let state = &RoutingState { access, ..state.routing_state(map) };
     if found.key.is_empty() {
         if let Some(cookie) = route.key.sticky_cookie()
             && let Some(session) = StickySession::in_pool(&headers, &cookie.name, pool.as_deref())

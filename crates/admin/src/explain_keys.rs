@@ -104,8 +104,7 @@ async fn on_route(
 
 fn in_pool(state: &AdminState, route: Option<&RouteOptions>, keys: &[Vec<u8>]) -> Vec<Explanation> {
     let map = state.sources.snapshot.load();
-    let pool = route.and_then(|route| (state.sources.routing)().policies.get(&route.name)?.pool.clone());
-    let routing_state = state.routing_state(&map, pool.as_deref());
+    let routing_state = state.routing_state(&map);
     let explain_key = |key: &Vec<u8>| match state.sources.protocol.locate(&map, key) {
         Some(location) => {
             let mut explanation = protocols::explain(&location, &map, &routing_state, key);

@@ -289,18 +289,15 @@ impl AdminState {
         Self { sources, overview, draining, reaches_no_node, metrics: None, process: OnceLock::new() }
     }
 
-    /// What decides about a node besides the map. `pool` is the name of this state's pool.
-    fn routing_state(&self, map: &Map, pool: Option<&str>) -> RoutingState {
+    /// What decides about a node besides the map.
+    fn routing_state(&self, map: &Map) -> RoutingState {
         let are_plain = self.sources.view().backends.is_some();
         let routing = (self.sources.routing)();
         let failures_min = routing.outlier.failures;
-        let misses = pool
-            .and_then(|name| routing.pools.get(name))
-            .map_or(routing.ask_former_owner, |it| it.ask_former_owner);
         let has_failover = self.sources.protocol.traits().fails_over;
-        let kind = PoolKind::of(map, are_plain, has_failover, misses.is_some());
+        let kind = PoolKind::of(map, are_plain, has_failover);
         let spared = if are_plain { self.overview.failing_nodes(map, failures_min) } else { BTreeSet::new() };
-        let ramp = self.sources.ramp.clone().filter(|_| are_plain && misses.is_none());
+        let ramp = if are_plain { self.sources.ramp.clone() } else { None };
         RoutingState {
             health: self.sources.health_view(map),
             kind,

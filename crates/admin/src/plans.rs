@@ -221,8 +221,7 @@ async fn plan(
         notes.push("the companions move the values of these partitions".to_owned());
     } else if view.backends.is_some() {
         notes.push(
-            "no data moves: what the old backend of a key has in memory or on disk, the new one does not have; \
-             `backends.misses` lets the proxy ask the old one"
+            "no data moves: what the old backend of a key has in memory or on disk, the new one does not have"
                 .to_owned(),
         );
     } else if !is_claimed {

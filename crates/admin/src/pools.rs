@@ -112,7 +112,7 @@ fn options_of(pool: &str, all: &RoutingOptions) -> RoutingOptions {
     let zone = all.zone.clone();
     let mut own = RoutingOptions { routes, policies, headers, zone, ..RoutingOptions::default() };
     if let Some(options) = all.pools.get(pool) {
-        (own.outlier, own.ask_former_owner) = (options.outlier, options.ask_former_owner);
+        own.outlier = options.outlier;
     }
     own
 }

@@ -107,7 +107,7 @@ pub(super) async fn explain_keys(
             }
         };
         let map = state.sources.snapshot.load();
-        let routing_state = state.routing_state(&map, pool.map(String::as_str));
+        let routing_state = state.routing_state(&map);
         // The servers of a pool share the keys by their main names.
         let mut explanation = match place.rows.as_slice() {
             [_, .., (main_name, _)] => Explanation {

@@ -75,17 +75,11 @@ impl BackendSettings {
 
     /// Fits the settings to a pool of HTTP backends. Unless other backends can serve a key, the key stays at its owner: also
     /// while that owner's pod terminates, or all other announced backends have left.
-    pub fn set_failover(&mut self, has_failover: bool, has_misses: bool) {
-        self.owner_changes = match (has_failover, has_misses) {
-            (true, _) => OwnerChanges::AtOnce,
-            (false, true) if self.source.gossip().is_some() => OwnerChanges::WhileSettingsStay,
-            (false, true) => OwnerChanges::WhileFormerOwnersStay,
-            (false, false) => OwnerChanges::ByCommit,
-        };
-        let keeps_values = !has_failover || has_misses;
+    pub fn set_failover(&mut self, has_failover: bool) {
+        self.owner_changes = if has_failover { OwnerChanges::AtOnce } else { OwnerChanges::ByCommit };
         match &mut self.source {
-            Source::Kubernetes(options) => options.pods.have_data |= keeps_values,
-            Source::Gossip(options) if !keeps_values => {
+            Source::Kubernetes(options) => options.pods.have_data |= !has_failover,
+            Source::Gossip(options) if has_failover => {
                 self.source = Source::GossipWithFallback(options.clone())
             }
             _ => {}

@@ -160,8 +160,6 @@ pub struct PoolSettings {
     pub outlier: OutlierOptions,
     /// Whether the pool has failover, by its own setting or by what needs it. `None` for a pool of Redis servers.
     pub failover: Option<bool>,
-    /// [`PoolOptions::ask_former_owner`](ringway_proxy::PoolOptions::ask_former_owner)
-    pub ask_former_owner: Option<Duration>,
     /// [`PoolOptions::slow_start`](ringway_proxy::PoolOptions::slow_start)
     pub slow_start: Duration,
     /// [`PoolOptions::queue`](ringway_proxy::PoolOptions::queue)
@@ -194,7 +192,6 @@ impl PoolSettings {
             budget: self.budget,
             outlier: self.outlier,
             failover: self.failover,
-            ask_former_owner: self.ask_former_owner,
             slow_start: self.slow_start,
             queue: self.queue,
             multiplexing: self.protocol.multiplexing(),

@@ -45,7 +45,6 @@ pub(crate) fn as_block(name: &str, value: &Node) -> Option<String> {
         "hold" => format!("time: {value}"),
         "queue" if text.parse::<u32>().is_ok() => format!("open_max: {value}"),
         "timeouts" => format!("total: {value}"),
-        "misses" => format!("ask_former_owner: {value}"),
         "part" => format!("until: {value}"),
         _ => return None,
     };

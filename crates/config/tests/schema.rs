@@ -30,7 +30,6 @@ const NOT_IN_THE_SCHEMA: [(&str, &[&str]); 7] = [
     (
         "some settings need or exclude another one",
         &[
-            "backends-misses",
             "backends-ring-names",
             "backends-without-list",
             "bootstrap-without-this-node",

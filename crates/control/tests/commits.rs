@@ -26,7 +26,7 @@ struct Proxy {
 }
 
 impl Proxy {
-    fn new(settings: ClusterSettings, rule: OwnerChanges) -> Self {
+    fn new(settings: ClusterSettings) -> Self {
         let options = BackendPlaneOptions {
             settings,
             id: "proxy-1".parse().unwrap(),
@@ -39,19 +39,19 @@ impl Proxy {
             seed: 7,
         };
         let mut plane = BackendPlane::new(options, Duration::ZERO);
-        plane.set_owner_changes(rule);
+        plane.set_owner_changes(OwnerChanges::ByCommit);
         Self { plane, now: Duration::ZERO, map: None }
     }
 
     fn with_list(list: Vec<Backend>) -> Self {
-        let mut proxy = Self::new(settings(Algorithm::Balanced), OwnerChanges::ByCommit);
+        let mut proxy = Self::new(settings(Algorithm::Balanced));
         proxy.read(list);
         proxy
     }
 
     /// The next process, before its first reading.
     fn restarted(&self, settings: ClusterSettings) -> Self {
-        let mut next = Self::new(settings, OwnerChanges::ByCommit);
+        let mut next = Self::new(settings);
         next.plane.restore(self.plane.committed().unwrap().clone(), true);
         next
     }
@@ -138,7 +138,7 @@ fn no_list_setting_or_restart_changes_an_owner_and_every_commit_does_what_it_say
     for seed in 0..60 {
         let rng = &mut Rng::new(seed);
         let mut desired = settings(ALGORITHMS[rng.index(ALGORITHMS.len())]);
-        let mut proxy = Proxy::new(desired.clone(), OwnerChanges::ByCommit);
+        let mut proxy = Proxy::new(desired.clone());
         proxy.read(backends(1..=4));
         let mut owners = proxy.owners();
         for step in 0..12 {
@@ -197,15 +197,13 @@ fn missing_backend_is_down_until_it_is_listed_again() {
 
 #[test]
 fn removed_backend_that_has_had_no_keys_gets_none() {
-    for rule in [OwnerChanges::ByCommit, OwnerChanges::WhileFormerOwnersStay] {
-        let partitions = PartitionCount::new(4).unwrap();
-        let mut proxy = Proxy::new(ClusterSettings { partitions, ..settings(Algorithm::Balanced) }, rule);
-        proxy.read(vec![Backend { weight: Weight::new(100).unwrap(), ..backend(1) }, backend(2)]);
-        assert_eq!(proxy.owners(), ["dav-1"; KEYS]);
-        proxy.read(backends([1]));
-        assert_eq!(proxy.owners(), ["dav-1"; KEYS], "{rule:?}");
-        assert_eq!(proxy.pending(), None);
-    }
+    let partitions = PartitionCount::new(4).unwrap();
+    let mut proxy = Proxy::new(ClusterSettings { partitions, ..settings(Algorithm::Balanced) });
+    proxy.read(vec![Backend { weight: Weight::new(100).unwrap(), ..backend(1) }, backend(2)]);
+    assert_eq!(proxy.owners(), ["dav-1"; KEYS]);
+    proxy.read(backends([1]));
+    assert_eq!(proxy.owners(), ["dav-1"; KEYS]);
+    assert_eq!(proxy.pending(), None);
 }
 
 #[test]
@@ -256,30 +254,4 @@ fn start_with_other_names_for_a_known_address_begins_no_new_pool() {
         proxy.read(vec![Backend { id: "other".parse().unwrap(), ..backend(1) }]);
         assert_eq!(proxy.owners(), first.owners(), "{numbers:?}");
     }
-}
-
-#[test]
-fn with_misses_a_join_acts_at_once_and_a_removal_waits() {
-    let mut proxy = Proxy::new(settings(Algorithm::Balanced), OwnerChanges::WhileFormerOwnersStay);
-    proxy.read(backends(1..=3));
-    proxy.read(backends(1..=4));
-    let owners = proxy.owners();
-    assert_eq!(owners, Proxy::with_list(backends(1..=4)).owners());
-    proxy.read(backends(2..=4));
-    assert_eq!(proxy.owners(), owners);
-    assert_eq!(proxy.pending().unwrap().changes, ["dav-1 leaves"]);
-}
-
-#[test]
-fn with_misses_an_eviction_acts_at_once_and_another_hash_waits() {
-    let mut proxy = Proxy::new(settings(Algorithm::Balanced), OwnerChanges::WhileSettingsStay);
-    proxy.read(backends(1..=3));
-    proxy.read(backends(2..=3));
-    let owners = proxy.owners();
-    assert_eq!(owners, Proxy::with_list(backends(2..=3)).owners());
-
-    let mut proxy = proxy.restarted(ClusterSettings { hash_seed: 1, ..settings(Algorithm::Balanced) });
-    proxy.plane.set_owner_changes(OwnerChanges::WhileSettingsStay);
-    proxy.read(backends(2..=3));
-    assert_eq!(proxy.owners(), owners);
 }

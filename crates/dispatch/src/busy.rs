@@ -101,7 +101,7 @@ impl Pool {
                             let interim =
                                 self.ramp.interim((map, health), partition, false).map(|it| it.node);
                             let owners = map.owners(partition);
-                            let first = [interim, owners.primary(), self.stand_in(map, partition)];
+                            let first = [interim, owners.primary(), map.stand_in(partition)];
                             let order = first.iter().flatten().chain(owners.as_slice());
                             let with_room =
                                 loads.first_with_room(map, &servers, (hash, order), options.above_percent);

@@ -56,7 +56,7 @@ pub(crate) fn forwarder(
     health: HealthView,
 ) -> Option<Rc<Node>> {
     let has_detours = match kind {
-        PoolKind::BackendsWithoutFailover | PoolKind::Backends | PoolKind::BackendsWithValues => false,
+        PoolKind::BackendsWithoutFailover | PoolKind::Backends => false,
         // An owner that is out of reach is dead, unless this router has lost gossip.
         PoolKind::DerivedNodes => {
             health == HealthView::Ignored || matches!(request.detour, Detour::ThroughOwner)

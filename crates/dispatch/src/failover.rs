@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use ringway_net::upstream::Fallback;
-use ringway_route::candidates::{PoolHealth, Reach, Repeat, RepeatContext, Setback, repeat};
+use ringway_route::candidates::{PoolHealth, Repeat, RepeatContext, Setback, repeat};
 use ringway_route::chooser::{FailedBackend, LastAttempt};
 use ringway_route::{AttemptOutcome, Reason, RetryFacts, StatusRule, Step, TriedOwners, VerdictContext};
 use ringway_topology::{Health, Map};
@@ -38,8 +38,6 @@ impl RoutedRequest<'_> {
         let time_left = self.time_left().min(self.pool.limits.total);
         match self.awaits_redial.get() {
             true => Fallback::Fail,
-            // The owner would return with the value that this write replaces.
-            false if self.reach_in(self.pool) == Reach::OnlyOwners && !self.has_session() => Fallback::Fail,
             false if self.is_at_session => Fallback::LoseState(time_left),
             false => Fallback::OtherBackend(time_left),
         }
@@ -47,7 +45,7 @@ impl RoutedRequest<'_> {
 
     /// The facts after an attempt at `target`, without those of the protocol. `None`: no node could be chosen.
     #[cold]
-    pub fn retry_facts(
+    pub(crate) fn retry_facts(
         &self,
         dispatcher: &Dispatcher,
         target: Option<&AttemptTarget>,
@@ -81,7 +79,7 @@ impl RoutedRequest<'_> {
             is_connection_fault: self.is_connection_fault && target.is_some(),
             resends: self.resends,
             has_budget: true,
-            reach: self.reach_in(pool),
+            reach: self.traits().reach(),
             is_at_session: self.is_at_session,
             has_reached_backend: failed.iter().any(|it| it.is_reached) && has_candidate(LastAttempt::Reached),
             may_await_redial: !self.needs_primary()
@@ -103,7 +101,7 @@ impl RoutedRequest<'_> {
 
     /// Counts a resend. An ordinary backend gets no more copies of a write than `upstream.retries` says. A read keeps
     /// its retries, because its backend may be ending.
-    pub fn begin_resend(&mut self, outcome: AttemptOutcome) {
+    pub(crate) fn begin_resend(&mut self, outcome: AttemptOutcome) {
         self.resends += 1;
         if self.pool.is_plain && !self.is_safe() && matches!(outcome, AttemptOutcome::Lost(_)) {
             self.retries += 1;
@@ -121,7 +119,7 @@ impl RoutedRequest<'_> {
     /// Whether the route's other pool is up, and would get the request if its last attempt here had no response.
     pub(crate) fn may_go_on_in_other_pool(&self, dispatcher: &Dispatcher) -> bool {
         let context = RepeatContext {
-            reach: self.reach_in(self.pool),
+            reach: self.traits().reach(),
             is_idempotent: self.is_safe(),
             is_at_session: self.is_at_session,
             has_untried: false,

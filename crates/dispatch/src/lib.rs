@@ -55,7 +55,7 @@ pub mod log_gate;
 pub mod metrics;
 pub mod nodes;
 mod own_address;
-pub mod owner_history;
+mod owner_history;
 mod owner_wait;
 pub mod pool;
 pub mod protocol;

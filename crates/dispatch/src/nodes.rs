@@ -271,11 +271,6 @@ impl Node {
         self.shared.is(|health| health.outlier().is_spared(now))
     }
 
-    /// [`OutlierDetector::is_ejected`](ringway_route::OutlierDetector::is_ejected).
-    pub fn is_ejected(&self, now: Duration) -> bool {
-        self.shared.is(|health| health.outlier().is_ejected(now))
-    }
-
     /// Whether this router has not reached the node for so long that other nodes should forward its requests. Reads the
     /// clock only if the last connection failed.
     #[inline]

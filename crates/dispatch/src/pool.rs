@@ -57,10 +57,7 @@ pub struct PoolOptions {
     pub outlier: OutlierOptions,
     /// Whether other backends may serve a key while its owner fails. `None`: only if another setting needs that.
     pub failover: Option<bool>,
-    /// For how long requests may also go to servers that owned the key before, if the servers keep values. The time begins
-    /// with the start, with each change of the list of servers, and when a server was down. `None`: never.
-    pub ask_former_owner: Option<Duration>,
-    /// The time over which a new or returning backend gets its partitions. Ignored with `ask_former_owner`.
+    /// The time over which a new or returning backend gets its partitions.
     pub slow_start: Duration,
     /// The limit of each backend's open requests, and its queue. `None`: no limit.
     pub queue: Option<QueueOptions>,
@@ -191,7 +188,7 @@ impl PoolSource {
 
     fn build(feed: MapFeed, has_own_listener: bool) -> Self {
         let rooms = Arc::new(Rooms::default());
-        let owner_history = Arc::new(OwnerHistory::new());
+        let owner_history = Arc::new(OwnerHistory::default());
         let (origin, used_ms, map_wanted) = (Instant::now(), AtomicU64::new(0), Notify::new());
         let (samplers, tunnels) = (Mutex::default(), Arc::default());
         Self(Arc::new(SharedPool {
@@ -261,11 +258,6 @@ impl PoolSource {
 
     pub(crate) fn feed(&self) -> &MapFeed {
         &self.0.feed
-    }
-
-    /// Records the maps of the pool while servers may lack values that former owners have.
-    pub fn set_ask_former_owner(&self, time: Option<Duration>) {
-        self.0.owner_history.set_asked(time.is_some(), &self.0.feed.snapshot.load());
     }
 
     /// Records the maps of the pool from now on, for [`Pool::former_address`].
@@ -414,8 +406,6 @@ pub struct Pool {
     pub dead_percent_max: u32,
     /// Whether a key may go to another node than its first owner. Storage nodes have their own rules for that.
     pub has_failover: bool,
-    /// [`PoolOptions::ask_former_owner`].
-    pub ask_former_owner: Option<Duration>,
     checks_responses: bool,
     pub(crate) source: PoolSource,
     /// [`PoolSource::ramp`].
@@ -477,7 +467,6 @@ impl Pool {
             retries_max: options.retries,
             dead_percent_max: options.outlier.dead_percent_max,
             has_failover: !is_plain || options.failover == Some(true),
-            ask_former_owner: options.ask_former_owner,
             checks_responses: options.checks_responses,
             source: options.source.clone(),
             ramp: Arc::clone(options.source.ramp()),
@@ -504,7 +493,7 @@ impl Pool {
     #[inline]
     #[must_use]
     pub fn kind(&self, map: &Map) -> PoolKind {
-        PoolKind::of(map, self.is_plain, self.has_failover, self.ask_former_owner.is_some())
+        PoolKind::of(map, self.is_plain, self.has_failover)
     }
 
     /// Whether a server has stopped responding to the requests for this [page](crate::RoutedRequest::page) only, or with
@@ -518,12 +507,6 @@ impl Pool {
     #[must_use]
     pub fn is_bypassed_as_hanging(&self, node: NodeIndex, now: Duration) -> bool {
         self.is_silent(node, None) && self.nodes.is_spared(node, now)
-    }
-
-    /// [`Map::stand_in`], unless the backends store values: a value at a stand-in would not be found again.
-    #[must_use]
-    pub fn stand_in(&self, map: &Map, partition: Partition) -> Option<NodeIndex> {
-        map.stand_in(partition).filter(|_| self.ask_former_owner.is_none())
     }
 
     /// Reads the current map.
@@ -574,8 +557,7 @@ impl Pool {
     }
 
     /// The servers that owned partitions before.
-    #[must_use]
-    pub fn owner_history(&self) -> &OwnerHistory {
+    pub(crate) fn owner_history(&self) -> &OwnerHistory {
         &self.source.0.owner_history
     }
 

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringway_net::clock;
-use ringway_route::candidates::{PoolHealth, Reach};
+use ringway_route::candidates::PoolHealth;
 use ringway_route::chooser::RequestTraits;
 use ringway_route::{Access, Affinity, AffinityCause, Delivery, PickReason, Reason, TriedOwners};
 use ringway_topology::{Epoch, KeyHasher, Map, NodeId, NodeIndex, Partition, REPLICAS_MAX};
@@ -207,8 +207,6 @@ pub struct RoutedRequest<'r> {
     pub(crate) is_connection_fault: bool,
     /// Number of resends within the last attempt.
     pub resends: u8,
-    /// The time limit of the next attempt.
-    pub attempt_limit: Duration,
     /// The time limits of an attempt and of the request.
     pub limits: &'r RequestLimits,
     deadline: Cell<Instant>,
@@ -267,7 +265,6 @@ impl<'r> RoutedRequest<'r> {
             awaits_redial: Cell::new(false),
             is_connection_fault: false,
             resends: 0,
-            attempt_limit: limits.attempt,
             client_deadline: None,
             failed_servers: Vec::new(),
             limits,
@@ -337,12 +334,6 @@ impl<'r> RoutedRequest<'r> {
             is_keyless: self.progress.is_keyless,
             is_stateful: self.is_stateful,
         }
-    }
-
-    /// The ordinary servers of a pool that the request may get.
-    #[must_use]
-    pub fn reach_in(&self, pool: &Pool) -> Reach {
-        self.traits().reach(pool.ask_former_owner.is_some())
     }
 
     /// Whether only the key's first owner can serve the request in its pool.

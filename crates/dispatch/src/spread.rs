@@ -47,7 +47,7 @@ impl RoutedRequest<'_> {
                 Some(options) if is_hot && !self.has_session() => {
                     pool.sampler(&dispatcher.metrics).mark_next_as_spread();
                     let row = map.owners(self.partition);
-                    let stand_in = pool.stand_in(map, self.partition);
+                    let stand_in = map.stand_in(self.partition);
                     let owners = stand_in.iter().chain(row.as_slice()).copied();
                     rule.choose((key, home), owners, options, has_failed)
                 }

@@ -40,11 +40,11 @@ pub fn within_limits<T>(
     mut attempt: Pin<&mut impl Future<Output = T>>,
 ) -> impl Future<Output = Result<T, Reason>> {
     async move {
-        let mut attempt_end = request.progress.attempt_started + request.attempt_limit;
+        let mut attempt_end = request.progress.attempt_started + request.limits.attempt;
         let may_fail_over =
             (target.others_left && request.pool.retries_max > 0) || request.other_pool.is_some();
         let is_watched = target.claimed || (request.is_safe() && may_fail_over);
-        let delay = if is_watched { watch_delay(request, target) } else { request.attempt_limit };
+        let delay = if is_watched { watch_delay(request, target) } else { request.limits.attempt };
         // Most attempts end before this time, and never watch the map.
         let mut until = request.deadline().min(attempt_end).min(request.progress.attempt_started + delay);
         let mut watch: Option<Pin<Box<dyn Future<Output = Reason>>>> = None;
@@ -63,7 +63,7 @@ pub fn within_limits<T>(
             // While the client is still sending, the node's time to respond has not begun.
             let client_delay_end = upload.client_delay_until();
             request.extend_deadline(client_delay_end);
-            client_delay_end.inspect(|end| attempt_end = attempt_end.max(*end + request.attempt_limit));
+            client_delay_end.inspect(|end| attempt_end = attempt_end.max(*end + request.limits.attempt));
             let deadline = request.deadline();
             if deadline.min(attempt_end) <= until {
                 return Err(if deadline <= attempt_end { Reason::Deadline } else { Reason::UpstreamTimeout });

@@ -110,20 +110,18 @@ pub struct BackendPool {
 struct Failover {
     is_written: bool,
     is_on: bool,
-    has_misses: bool,
 }
 
 impl Failover {
     fn of(routing: &RoutingOptions) -> Self {
-        let has_misses = routing.ask_former_owner.is_some();
-        Self { is_written: routing.failover.is_some(), is_on: routing.has_failover(), has_misses }
+        Self { is_written: routing.failover.is_some(), is_on: routing.has_failover() }
     }
 
     fn apply_to(self, settings: &mut BackendSettings) -> Result<(), PoolError> {
-        if settings.source.is_discovery() && !self.is_written && !self.is_on && !self.has_misses {
+        if settings.source.is_discovery() && !self.is_written && !self.is_on {
             return Err(PoolError::FailoverUnset);
         }
-        settings.set_failover(self.is_on, self.has_misses);
+        settings.set_failover(self.is_on);
         Ok(())
     }
 }

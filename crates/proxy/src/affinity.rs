@@ -10,8 +10,7 @@
 //! | a sticky cookie | the cookie names a backend |
 //! | `spread` | the request reads a hot key whose backend has more than its share, and is not at the backup |
 //!
-//! The setting `misses` is `Pool::ask_former_owner` in the code. It turns `spread` off. In a pool without failover, the chooser
-//! ignores every affinity.
+//! In a pool without failover, the chooser ignores every affinity.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,14 +88,11 @@ pub(crate) fn find_room(exchange: &mut Exchange<'_>) -> RoomSearch {
 }
 
 /// Whether a request goes to the backend of its key's room. Requests without a key and `any` reads do not, nor do those
-/// of a route with `busy`. With `misses`, values are read and written at their owners, so only long connections
-/// and gRPC calls follow rooms.
+/// of a route with `busy`.
 pub(crate) fn follows_rooms(exchange: &Exchange<'_>) -> bool {
-    let pool = exchange.routed.pool;
-    pool.is_plain
+    exchange.routed.pool.is_plain
         && !exchange.routed.traits().has_random_choice()
         && exchange.limits.other_server.as_ref().is_none_or(|rules| rules.busy.is_none())
-        && (pool.ask_former_owner.is_none() || exchange.is_long_connection() || exchange.facts.call.is_some())
 }
 
 /// The backend that the client's sticky cookie names.
@@ -190,8 +186,7 @@ fn of_spread(core: &RouterCore, exchange: &Exchange<'_>, rules: &OtherServerRule
     let options = rules.spread?;
     let Exchange { routed, facts, limits, .. } = exchange;
     let has_owner = !routed.traits().has_random_choice() && facts.sticky_session.is_none();
-    let has_caches =
-        routed.pool.is_plain && routed.pool.has_failover && routed.pool.ask_former_owner.is_none();
+    let has_caches = routed.pool.is_plain && routed.pool.has_failover;
     if !has_owner || !has_caches || other_server::side(exchange) == Side::Backup {
         return None;
     }

@@ -345,7 +345,6 @@ impl<'r> Arrival<'r> {
                 None => Some(core.ids.write_id(self.started)),
             },
             _key_body: self.key_body,
-            former_owner_response: None,
             unanswered: Some(core),
             parts: self.parts,
             lines: self.lines,

@@ -55,8 +55,6 @@ pub(crate) struct Exchange<'r> {
     pub(crate) write_id: Option<WriteId>,
     /// Keeps the memory of a body that was read for its key.
     pub(crate) _key_body: Option<Box<KeyBody>>,
-    /// The former owner's response to a `DELETE` that it carried out ([`crate::former_owner`]).
-    pub(crate) former_owner_response: Option<Box<Response<UpstreamBody>>>,
     /// Counts the request if it is dropped. `None` once it has a response.
     pub(crate) unanswered: Option<&'r RouterCore>,
 }
@@ -121,24 +119,6 @@ pub(crate) struct TunnelRequest {
     pub(crate) permit: TunnelPermit,
     /// The WebSocket handshake that this router makes with the node on behalf of an HTTP/2 client.
     pub(crate) handshake: Option<Handshake>,
-}
-
-/// A request without a body that the router makes from a client's request, for the same value.
-#[derive(Debug)]
-pub(crate) struct DerivedRequest {
-    pub(crate) parts: request::Parts,
-    lines: Option<FieldLines>,
-}
-
-/// Whether a field describes the value that is sent or wanted, and not the client.
-fn describes_value(name: &[u8]) -> bool {
-    let has_prefix =
-        |prefix: &[u8]| name.get(..prefix.len()).is_some_and(|begin| begin.eq_ignore_ascii_case(prefix));
-    has_prefix(b"if-")
-        || has_prefix(b"content-")
-        || has_prefix(b"transfer-encoding")
-        || has_prefix(b"expect")
-        || has_prefix(b"range")
 }
 
 impl RequestFacts {
@@ -303,39 +283,16 @@ impl<'r> Exchange<'r> {
         &self.parts.method
     }
 
-    /// The request for one attempt: the client's, or one that is `derived` from it.
+    /// The request for one attempt.
     pub(crate) fn attempt_request<'s>(
         &'s self,
         core: &'s RouterCore,
         target: &AttemptTarget,
-        derived: Option<&'s DerivedRequest>,
     ) -> AttemptRequest<'s> {
-        let (parts, lines, body) = match derived {
-            None => (&*self.parts, &self.lines, self.request_body.start_attempt()),
-            Some(it) => (&it.parts, &it.lines, ReplayableBody::new(Body::empty(), 0).start_attempt()),
-        };
-        let upgrade = self.facts.tunnel.as_ref().filter(|_| derived.is_none()).map(|tunnel| &tunnel.protocol);
+        let body = self.request_body.start_attempt();
+        let upgrade = self.facts.tunnel.as_ref().map(|tunnel| &tunnel.protocol);
         let added_fields = self.attempt_headers(core, target);
-        AttemptRequest { parts, lines: lines.as_ref(), added_fields, body, upgrade }
-    }
-
-    /// The values that the request must not replace.
-    #[cold]
-    pub(crate) fn if_none_match(&self) -> Option<&[u8]> {
-        unparsed_head::values(&self.parts.headers, self.lines.as_ref(), header::IF_NONE_MATCH)
-            .next()
-            .map(<[u8]>::trim_ascii)
-    }
-
-    /// A `GET` or `DELETE` of the value that the request is about, without the request's conditions.
-    #[cold]
-    pub(crate) fn derived_request(&self, method: Method) -> DerivedRequest {
-        let mut parts = self.parts.clone();
-        parts.method = method;
-        let removed: Vec<_> =
-            parts.headers.keys().filter(|name| describes_value(name.as_str().as_bytes())).cloned().collect();
-        removed.iter().for_each(|name| drop(parts.headers.remove(name)));
-        DerivedRequest { parts, lines: self.lines.as_ref().map(|lines| lines.without(describes_value)) }
+        AttemptRequest { parts: self.parts, lines: self.lines.as_ref(), added_fields, body, upgrade }
     }
 
     fn attempt_headers<'s>(&'s self, core: &'s RouterCore, target: &AttemptTarget) -> AttemptHeaders<'s> {

@@ -96,7 +96,6 @@ pub mod error;
 mod exchange;
 mod failover;
 mod follow_body;
-mod former_owner;
 mod forward;
 mod forward_http2;
 mod forwarded;

@@ -83,10 +83,6 @@ pub struct RoutingOptions {
     /// keep nothing that must last. Otherwise a request waits for its key's owner. Default: `None`, which means `false`
     /// unless a sticky cookie, `busy`, `spread` or `slow_start` needs other backends.
     pub failover: Option<bool>,
-    /// For ordinary servers that keep values: for how long requests may also go to servers that owned the key before.
-    /// The time begins with the start, with each change of the list of nodes, and when a node was down. During that time
-    /// the owner may lack the key's value. docs/guide/rebalancing.md has the rules. Default: never.
-    pub ask_former_owner: Option<Duration>,
     /// [`PoolOptions::slow_start`]. Default: zero.
     pub slow_start: Duration,
     /// [`PoolOptions::queue`]. Default: none.
@@ -112,7 +108,6 @@ impl GeneralOptions for RoutingOptions {
             budget: self.budget,
             outlier: self.outlier,
             failover: self.failover,
-            ask_former_owner: self.ask_former_owner,
             slow_start: self.slow_start,
             queue: self.queue,
             checks_responses: self.checks_responses,
@@ -216,7 +211,7 @@ pub enum KeySource {
     /// This name in the client's certificate, which [`EdgeOptions::client_tls`] has verified.
     Certificate(CertificateName),
     /// This member of a JSON body: the decoded text of a string, or the digits of an integer. The whole body is read first.
-    /// Not for storage nodes or pools with `ask_former_owner`, which need the key in the head.
+    /// Not for storage nodes, which need the key in the head.
     Json(JsonPointer),
     /// As [`Self::Json`], a hash of `model`, and of `messages` or `input` up to the first user message.
     Conversation,

@@ -44,7 +44,7 @@ pub struct RoutePolicy {
     pub front_door: Option<FrontDoor>,
     /// Lets new keys avoid a busy server. Only for ordinary servers, and without `pool_by_key`.
     pub busy: Option<BusyOptions>,
-    /// Lets the reads of hot keys leave a busy backend. Ignored with `busy`, sticky cookies, `misses` and storage nodes.
+    /// Lets the reads of hot keys leave a busy backend. Ignored with `busy`, sticky cookies and storage nodes.
     pub spread: Option<SpreadOptions>,
     /// A request that may be repeated goes to its key's next owner after a response with one of these statuses.
     pub retry_statuses: Vec<StatusCode>,

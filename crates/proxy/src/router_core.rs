@@ -56,10 +56,8 @@ impl PublishedOptions {
             pools.iter_mut().for_each(|pool| pool.keep_verdicts(&before.pools));
         }
         for PublishedPool { options, is_plain, .. } in &pools {
-            options.source.set_ask_former_owner(options.ask_former_owner);
             options.source.set_queue(options.queue);
-            let may_warm = *is_plain && options.ask_former_owner.is_none();
-            options.source.ramp().set_slow_start(if may_warm { options.slow_start } else { Duration::ZERO });
+            options.source.ramp().set_slow_start(if *is_plain { options.slow_start } else { Duration::ZERO });
         }
         for policy in options.policies.values().filter(|policy| policy.owner_headers) {
             let is_used = |pool: &&PublishedPool| policy.pool_by_key.is_some() || pool.name == policy.pool;

@@ -18,26 +18,14 @@ use ringway_http::{clock, interim};
 use ringway_route::{AttemptOutcome, Reason};
 use tokio::time::{Instant, Sleep};
 
-use crate::exchange::{DerivedRequest, Exchange, is_node_failure};
+use crate::exchange::{Exchange, is_node_failure};
 use crate::forward::{AttemptState, forward};
 use crate::headers::{RINGWAY_EPOCH, RINGWAY_OUTCOME};
-use crate::limits::UNLIMITED;
 use crate::router_core::RouterCore;
-use crate::{ReadConsistency, former_owner, headers, table};
+use crate::{ReadConsistency, headers, table};
 
 /// The default of `upstream.head_timeout`.
 const PATIENT_ATTEMPT_MIN: Duration = Duration::from_secs(15);
-
-/// Why a request is sent.
-#[derive(Clone, Copy)]
-pub(crate) enum Purpose<'a> {
-    /// The retry loop has chosen the backend.
-    Attempt,
-    /// `misses` sends the client's request to a further backend.
-    Copy,
-    /// `misses` sends a request of its own, which does not depend on the client.
-    Derived(&'a DerivedRequest),
-}
 
 /// Sends a request to a node, and waits for the head of its response. `response` is filled exactly when the outcome is
 /// [`AttemptOutcome::Answered`].
@@ -46,7 +34,6 @@ pub(crate) fn send(
     core: &RouterCore,
     exchange: &mut Exchange<'_>,
     target: &AttemptTarget,
-    purpose: Purpose<'_>,
     response: &mut Option<Response<UpstreamBody>>,
 ) -> impl Future<Output = AttemptOutcome> {
     async move {
@@ -65,7 +52,7 @@ pub(crate) fn send(
         let _probe = target.node.begin_probe(|| core.dispatcher.now());
         let (failure, was_sent);
         {
-            let mut sending = Sending::new(core, exchange, &target.node, purpose);
+            let mut sending = Sending::new(core, exchange, &target.node);
             let shared = sending.exchange;
             let attempt = AttemptState {
                 connections: &core.dispatcher.connections,
@@ -73,10 +60,9 @@ pub(crate) fn send(
                 request_body: &shared.request_body,
                 claimed: target.claimed,
                 pool: shared.routed.pool,
-                placed: Some(&shared.routed)
-                    .filter(|it| it.pool.has_queue && matches!(purpose, Purpose::Attempt)),
+                placed: shared.routed.pool.has_queue.then_some(&shared.routed),
                 deadline: shared.deadline(),
-                wait_terms: &move || wait_terms(core, shared, purpose),
+                wait_terms: &move || wait_terms(core, shared),
                 resend: resend(shared, target),
                 admitted: admitted.as_ref(),
                 sent: Cell::new(false),
@@ -85,8 +71,7 @@ pub(crate) fn send(
             };
             attempt.response_fault.set(None);
             let outstanding = target.node.pool.begin_request();
-            let derived = if let Purpose::Derived(request) = purpose { Some(request) } else { None };
-            let request = shared.attempt_request(core, target, derived);
+            let request = shared.attempt_request(core, target);
             // Pinned in place: one more move would store the future twice.
             let mut forwarding = pin!(forward(outstanding, request, &attempt, response));
             let checked = pin!(poll_fn(|cx| sending.poll(forwarding.as_mut(), &attempt.sent, cx)));
@@ -119,18 +104,13 @@ fn kind_of(exchange: &Exchange<'_>) -> RequestKind {
 
 /// [`AttemptState::wait_terms`].
 #[cold]
-fn wait_terms(core: &RouterCore, exchange: &Exchange<'_>, purpose: Purpose<'_>) -> (Fallback, Duration) {
+fn wait_terms(core: &RouterCore, exchange: &Exchange<'_>) -> (Fallback, Duration) {
     if debug_log::is_enabled() {
         debug_log::wait_for(exchange.facts.id(), "connection");
     }
     let request = &exchange.routed;
-    let fallback = match purpose {
-        Purpose::Attempt => request.fallback(&core.dispatcher, exchange.facts.table_key.is_some()),
-        _ if request.is_safe() => Fallback::LoseState(UNLIMITED),
-        // A backend that a write skips would return with its old value.
-        _ => Fallback::Fail,
-    };
-    (fallback, request.time_left().min(request.attempt_limit))
+    let fallback = request.fallback(&core.dispatcher, exchange.facts.table_key.is_some());
+    (fallback, request.time_left().min(request.limits.attempt))
 }
 
 /// [`AttemptState::resend`].
@@ -150,7 +130,6 @@ struct Sending<'a> {
     core: &'a RouterCore,
     exchange: &'a Exchange<'a>,
     node: &'a Node,
-    purpose: Purpose<'a>,
     /// The request has waited for a redial, or at the limit of connections.
     is_queued: bool,
     /// When the request was last seen unsent. `None`: it was sent at the moment of its choice.
@@ -160,11 +139,9 @@ struct Sending<'a> {
 }
 
 impl<'a> Sending<'a> {
-    fn new(core: &'a RouterCore, exchange: &'a Exchange<'a>, node: &'a Node, purpose: Purpose<'a>) -> Self {
-        let may_be_late =
-            exchange.routed.progress.has_waited || exchange.routed.pool.ask_former_owner.is_some();
-        let unsent_at = may_be_late.then(clock::now);
-        Self { core, exchange, node, purpose, is_queued: false, unsent_at, grace: None }
+    fn new(core: &'a RouterCore, exchange: &'a Exchange<'a>, node: &'a Node) -> Self {
+        let unsent_at = exchange.routed.progress.has_waited.then(clock::now);
+        Self { core, exchange, node, is_queued: false, unsent_at, grace: None }
     }
 
     /// Any poll of an unsent request may send it, so the checks come before each one.
@@ -186,7 +163,7 @@ impl<'a> Sending<'a> {
             self.unsent_at = Some(clock::now());
             self.is_queued |= node.pool.has_queue() || node.pool.outage().is_some();
         }
-        if result.is_ready() || !matches!(self.purpose, Purpose::Attempt) {
+        if result.is_ready() {
             return result;
         }
         let interruption = table::poll_interruption(core, exchange, &mut self.grace, cx);
@@ -199,15 +176,14 @@ impl<'a> Sending<'a> {
         let progress = &self.exchange.routed.progress;
         let age = || self.exchange.request_body.client_delay_until().unwrap_or(progress.started).elapsed();
         let has_waited = progress.has_waited || self.is_queued;
-        match (client, self.purpose) {
-            (_, Purpose::Derived(_)) => Ok(()),
-            (ClientState::Open, _) => {
+        match client {
+            ClientState::Open => {
                 if has_waited {
                     self.exchange.request_body.refuse_end_after_close();
                 }
                 Ok(())
             }
-            (ClientState::HalfClosed, _) if !has_waited && age() < LOSS_DELAY => Ok(()),
+            ClientState::HalfClosed if !has_waited && age() < LOSS_DELAY => Ok(()),
             _ => Err(RequestFailed(Reason::ClientClosed)),
         }
     }
@@ -234,16 +210,14 @@ impl<'a> Sending<'a> {
                 exchange.limits.errors_expected || (was_sent && !exchange.request_body.has_ended());
             return if is_expected { RequestFailed(reason) } else { Blameless(reason) };
         }
-        let is_attempt = matches!(self.purpose, Purpose::Attempt);
-        let time = if is_attempt { Duration::MAX } else { former_owner::WAIT_MAX };
-        let fair_time = time.min(request.limits.attempt).min(request.limits.total) / 2;
+        let fair_time = request.limits.attempt.min(request.limits.total) / 2;
         let started = request.progress.attempt_started;
-        let has_expired = reason == Reason::Deadline || now >= started + request.attempt_limit;
+        let has_expired = reason == Reason::Deadline || now >= started + request.limits.attempt;
         match was_sent {
             true if reason == Reason::Deadline && request.progress.queued_micros > 0 => Blameless(reason),
             true if has_expired && now < self.unsent_at.unwrap_or(started) + fair_time => Blameless(reason),
             false if has_expired && now < started + fair_time => RequestFailed(reason),
-            false if is_attempt && request.pool.is_plain && !self.node.pool.is_full() => {
+            false if request.pool.is_plain && !self.node.pool.is_full() => {
                 NotSent(self.node.pool.outage().unwrap_or(Reason::UpstreamConnectTimeout))
             }
             _ => Lost(reason),

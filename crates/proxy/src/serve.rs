@@ -21,8 +21,8 @@ use crate::headers::ScreeningResult;
 use crate::layer::serve_in_layer;
 use crate::rooms::is_event_stream;
 use crate::router_core::RouterCore;
-use crate::send::{Purpose, send};
-use crate::{former_owner, key_body, large_value, other_keys, other_server, table, trace};
+use crate::send::send;
+use crate::{key_body, large_value, other_keys, other_server, table, trace};
 
 /// Longest wait for the end of a body of unknown length, so that the body can be sent with its length. A small body
 /// arrives much sooner. A longer upload is delayed by at most this time.
@@ -151,30 +151,16 @@ impl<'r> ringway_dispatch::Exchange<'r> for Forwarding<'_, 'r> {
                 {
                     return ControlFlow::Break(Err(Reason::SeveralOwners));
                 }
-                if !exchange.routed.is_safe() && former_owner::is_relevant(exchange) {
-                    match out_of_line(former_owner::prepare_write(core, exchange, target)).await {
-                        Ok(None) => {}
-                        end => return ControlFlow::Break(end.map(|other| **response = other)),
-                    }
-                }
                 exchange.routed.begin_attempt(target);
                 if let Some(state) = &mut exchange.facts.other_server {
                     state.begin_attempt(exchange.limits, &exchange.routed, target);
                 }
             }
-            trace::begin_attempt(exchange, &target.node, None);
-            let outcome = send(core, exchange, target, Purpose::Attempt, response).await;
+            trace::begin_attempt(exchange, &target.node);
+            let outcome = send(core, exchange, target, response).await;
             trace::end_attempt(&mut exchange.facts, outcome, response);
-            if outcome == AttemptOutcome::Answered {
-                if former_owner::has_follow_up(exchange, target)
-                    && let Err(reason) =
-                        out_of_line(former_owner::follow_up(core, exchange, target, response)).await
-                {
-                    return ControlFlow::Break(Err(reason));
-                }
-                if self.status_rule() == StatusRule::Final {
-                    return ControlFlow::Break(Ok(()));
-                }
+            if outcome == AttemptOutcome::Answered && self.status_rule() == StatusRule::Final {
+                return ControlFlow::Break(Ok(()));
             }
             self.exchange.routed.is_stateful |= self.exchange.is_long_connection();
             ControlFlow::Continue(outcome)

@@ -26,8 +26,6 @@ pub enum Reach {
     AllServers,
     /// The key's owners, or one other server while all of them are dead: the request leaves state at its server.
     Owners,
-    /// Only the key's owners: a value at another server would not be found again.
-    OnlyOwners,
 }
 
 /// The server that comes before the owners.
@@ -52,8 +50,6 @@ pub struct PoolOrder<'a, L> {
     pub preferred: Option<Preferred>,
     /// The partition's [`Interim`](crate::ramp::Interim) backend.
     pub interim: Option<NodeIndex>,
-    /// [`Map::stand_in`], unless the backends store values.
-    pub stand_in: Option<NodeIndex>,
     /// The servers that the request may get.
     pub reach: Reach,
     /// The request has a key, and the pool has no failover. This overrules all fields that name other servers.
@@ -183,18 +179,16 @@ impl<'a> PoolOrder<'a, WithoutLoads> {
     /// The order of all backends by the map alone.
     #[must_use]
     pub fn by_health(map: &'a Map, health: HealthView, partition: Partition) -> Self {
-        let (stand_in, reach, now) = (map.stand_in(partition), Reach::AllServers, Duration::ZERO);
         Self {
             map,
             partition,
             health,
             preferred: None,
             interim: None,
-            stand_in,
-            reach,
+            reach: Reach::AllServers,
             is_primary_only: false,
             loads: &WithoutLoads,
-            now,
+            now: Duration::ZERO,
         }
     }
 }
@@ -228,7 +222,7 @@ impl<L: NodeLoads> PoolOrder<'_, L> {
     /// The preferred server, the interim backend, the owners and the stand-in, unless they are dead.
     fn near(&self, cause: Option<AffinityCause>) -> impl Iterator<Item = Candidate> {
         let owners = self.map.owners(self.partition);
-        let first = [self.preferred.map(|it| it.node), self.interim, owners.primary(), self.stand_in];
+        let first = [self.preferred.map(|it| it.node), self.interim, owners.primary(), self.stand_in()];
         (0..first.len() + owners.as_slice().len()).filter_map(move |at| {
             let node = first.get(at).copied().unwrap_or_else(|| Some(owners.as_slice()[at - first.len()]))?;
             let is_repeated = first[..at.min(first.len())].contains(&Some(node));
@@ -247,12 +241,15 @@ impl<L: NodeLoads> PoolOrder<'_, L> {
         })
     }
 
+    fn stand_in(&self) -> Option<NodeIndex> {
+        self.map.stand_in(self.partition)
+    }
+
     fn others_max(&self) -> usize {
         match self.reach {
             _ if self.is_primary_only => 0,
             Reach::AllServers => usize::MAX,
             Reach::Owners => usize::from(self.near(None).next().is_none()),
-            Reach::OnlyOwners => 0,
         }
     }
 
@@ -263,7 +260,7 @@ impl<L: NodeLoads> PoolOrder<'_, L> {
             self.health.admits(self.map, node)
                 && self.map.node(node).is_some_and(|entry| entry.phase == Phase::Active)
                 && !owners.as_slice().contains(&node)
-                && ![self.preferred.map(|it| it.node), self.interim, self.stand_in].contains(&Some(node))
+                && ![self.preferred.map(|it| it.node), self.interim, self.stand_in()].contains(&Some(node))
         };
         let nth = move |step| NodeIndex(((self.partition.0 as usize + step) % count) as u16);
         let all = move || (0..count).map(nth).filter(move |node| is_other(*node));

@@ -60,8 +60,6 @@ pub enum PoolKind {
     BackendsWithoutFailover,
     /// Ordinary backends with failover. Each one can stand in for another.
     Backends,
-    /// Ordinary backends with failover and `misses`. A value is found only at its owners.
-    BackendsWithValues,
     /// Storage nodes that copy nothing to each other.
     DerivedNodes,
     /// Storage nodes that replicate their partitions.
@@ -243,7 +241,7 @@ impl<'a, S: BackendStates> Chooser<'a, S> {
     pub fn has_alternative(&self, position: u8) -> bool {
         match self.kind {
             PoolKind::BackendsWithoutFailover => self.request.is_keyless && self.map.nodes().len() > 1,
-            PoolKind::Backends | PoolKind::BackendsWithValues => self.map.nodes().len() > 1,
+            PoolKind::Backends => self.map.nodes().len() > 1,
             PoolKind::ClaimedNodes if self.request.access != Access::ReadAny => false,
             PoolKind::DerivedNodes | PoolKind::ClaimedNodes => {
                 let row = self.map.owners(self.partition);
@@ -263,9 +261,6 @@ impl<'a, S: BackendStates> Chooser<'a, S> {
     /// The order of the ordinary backends, whatever attempts have failed.
     #[must_use]
     pub fn order(&self) -> PoolOrder<'a, S> {
-        let has_values = self.kind == PoolKind::BackendsWithValues;
-        // Another backend would say that the only copy of a value does not exist.
-        let is_only_copy = has_values && self.map.settings().replicas == 1 && !self.request.is_keyless;
         let preferred = self.affinity.map(|Affinity { backend, cause }| Preferred {
             node: backend,
             has_session: cause.has_state() && !self.backends.is_hanging(backend),
@@ -276,8 +271,7 @@ impl<'a, S: BackendStates> Chooser<'a, S> {
             health: self.health,
             preferred,
             interim: if self.request.has_random_choice() { None } else { self.interim },
-            stand_in: if has_values { None } else { self.map.stand_in(self.partition) },
-            reach: if is_only_copy { Reach::OnlyOwners } else { self.request.reach(has_values) },
+            reach: self.request.reach(),
             is_primary_only: self.is_primary_only(),
             loads: self.backends,
             now: self.now,
@@ -304,9 +298,7 @@ impl<'a, S: BackendStates> Chooser<'a, S> {
     #[inline(never)]
     fn choose_by_all_rules(&self) -> PickOutcome {
         match self.kind {
-            PoolKind::BackendsWithoutFailover | PoolKind::Backends | PoolKind::BackendsWithValues => {
-                self.choose_backend()
-            }
+            PoolKind::BackendsWithoutFailover | PoolKind::Backends => self.choose_backend(),
             PoolKind::DerivedNodes | PoolKind::ClaimedNodes => self.choose_node(),
         }
     }
@@ -436,10 +428,9 @@ impl PoolKind {
     /// The kind of a pool with this map. `is_plain`: its backends know nothing of ringway.
     #[inline]
     #[must_use]
-    pub fn of(map: &Map, is_plain: bool, has_failover: bool, has_misses: bool) -> Self {
+    pub fn of(map: &Map, is_plain: bool, has_failover: bool) -> Self {
         match map.settings().ownership {
             _ if is_plain && !has_failover => Self::BackendsWithoutFailover,
-            _ if is_plain && has_misses => Self::BackendsWithValues,
             _ if is_plain => Self::Backends,
             Ownership::Derived => Self::DerivedNodes,
             Ownership::Claimed => Self::ClaimedNodes,
@@ -455,12 +446,11 @@ impl RequestTraits {
         self.is_keyless || self.access == Access::ReadAny
     }
 
-    /// The ordinary backends that the request may get. `has_values`: see [`PoolKind::BackendsWithValues`].
+    /// The ordinary backends that the request may get.
     #[must_use]
-    pub fn reach(self, has_values: bool) -> Reach {
+    pub fn reach(self) -> Reach {
         match self.access {
             _ if self.is_keyless => Reach::AllServers,
-            Access::Write if has_values => Reach::OnlyOwners,
             Access::Write => Reach::Owners,
             _ if self.is_stateful => Reach::Owners,
             _ => Reach::AllServers,

@@ -87,12 +87,6 @@ impl OutlierDetector {
         }
     }
 
-    /// Whether the time of an ejection is running. During a probe, the node may have been healthy for long.
-    #[must_use]
-    pub fn is_ejected(&self, now: Duration) -> bool {
-        matches!(self.state, EjectionState::Ejected { until } if now < until)
-    }
-
     /// Whether no request may go to the node while another owner answers: it is ejected, and has had no success for
     /// [`SPARED_AFTER`].
     #[must_use]

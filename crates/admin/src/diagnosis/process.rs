@@ -261,7 +261,7 @@ fn unresolved_hosts(unresolved: &[UnresolvedBackend], owner_changes: OwnerChange
     };
     let consequence = match owner_changes {
         OwnerChanges::AtOnce => "until then, other backends get the keys",
-        _ => "until then, requests for its keys get 503",
+        OwnerChanges::ByCommit => "until then, requests for its keys get 503",
     };
     let left_out = warning(&left_out, consequence);
     let resolved_before =
@@ -287,7 +287,7 @@ fn unusable_entries(source: &str, unusable: &[UnusableEntry], owner_changes: Own
         OwnerChanges::AtOnce => {
             "correct each in the source: a proxy that starts lacks the last valid form, and moves the keys"
         }
-        _ => {
+        OwnerChanges::ByCommit => {
             "correct each in the source: a proxy that starts lacks the last valid form, and cannot serve the keys"
         }
     };

@@ -158,8 +158,7 @@ function circlePartition(context, S, { cell, perRow, each }) {
 
 /* The legend, and the map in words. */
 function describeMap(S, top) {
-  // With one owner, `misses` decides whether another server stands in.
-  const names = S.isList ? (S.cluster.replicas > 1 ? SHARE_NAMES : SHARE_NAMES.with(SHORT, 'Their only backend is down'))
+  const names = S.isList ? SHARE_NAMES
     : S.isClaimed ? STATE_NAMES : ['All owners up', 'To move', 'An owner is down', 'Not served'];
   // People with ordinary servers do not know partitions.
   const amount = (count) => (S.isList ? percent(count / S.partitions) : num(count));

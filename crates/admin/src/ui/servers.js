@@ -124,8 +124,7 @@ function serverDialog(S, node) {
       + 'then get 503. Other backends get them only with ', el('code', {}, 'failover: true'), ', which suits caches.')
     : !failsOver ? point('bad', bold('No. '), `No other server has its keys, so ${unit} for them fail. If it has a `
       + 'replica, let that one take over first.')
-    : S.cluster.replicas === 1 ? point('note', bold('Only if it is a cache. '), 'Its keys have no other owner. With ',
-      el('code', {}, 'misses'), ', their requests get 503 meanwhile.')
+    : S.cluster.replicas === 1 ? point('note', bold('Only if it is a cache. '), 'Its keys have no other owner.')
     : others ? point('fine', bold('Yes. '), 'Other backends get its requests meanwhile. They do not have what this '
       + 'backend keeps in memory, such as sessions.')
       : point('bad', bold('No. '), 'No other backend is up.');

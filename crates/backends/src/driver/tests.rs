@@ -163,7 +163,7 @@ async fn commit_is_refused_while_the_next_process_would_not_know_it() {
         let addresses = Vec::from_iter((1..=count).map(|port| SocketAddr::from(([127, 0, 0, 1], port))));
         let mut options = options(&addresses);
         options.backends.health = None;
-        options.backends.set_failover(false, false);
+        options.backends.set_failover(false);
         options
     };
     let dir = tempfile::tempdir().unwrap();
@@ -196,7 +196,7 @@ async fn unknown_backends_are_a_new_pool_only_in_a_written_list_after_a_cold_sta
     let first_owner = async |source: Source, state: &StateFile, (name, port): (&str, u16)| {
         let mut options = options(&[]);
         options.backends = BackendSettings { health: None, ..BackendSettings::new(source) };
-        options.backends.set_failover(false, false);
+        options.backends.set_failover(false);
         let backend = Backend {
             id: name.parse().unwrap(),
             address: SocketAddr::from(([127, 0, 0, 1], port)),

@@ -48,19 +48,29 @@ const ADDRESS: &str = "HOST:PORT, with a name or an IP address, and a port from 
 /// The settings of a list of servers.
 pub(super) fn keys() -> Vec<&'static str> {
     let sources = SOURCES.map(|(name, _)| name);
-    let others =
-        ["failover", "ring_name", "hold_removed", "health", "misses", "failures", "slow_start", "queue"];
+    let others = ["failover", "ring_name", "hold_removed", "health", "failures", "slow_start", "queue"];
     [&sources[..], &others].concat()
 }
 
 /// Reads the section. Some of its settings belong to `routing`. Returns `None` if the section is missing or does not
 /// have exactly one valid source.
 pub(super) fn read(root: &Section<'_>, routing: &mut RoutingOptions) -> Option<BackendSettings> {
-    of_section(&root.field("backends")?.section_with(&keys(), only_in_pools)?, routing, None)
+    of_section(&root.field("backends")?.section_with(&keys(), foreign_to_backends)?, routing, None)
 }
 
-fn only_in_pools(key: &str) -> Option<&'static str> {
-    (key == "own_zone").then_some("`own_zone` goes into a pool; docs/guide/zones.md has a file to start from")
+fn foreign_to_backends(key: &str) -> Option<&'static str> {
+    match key {
+        "own_zone" => Some("`own_zone` goes into a pool; docs/guide/zones.md has a file to start from"),
+        _ => upgrade_step(key),
+    }
+}
+
+/// The remedy for a setting that lists of servers have had in a released version.
+pub(super) fn upgrade_step(key: &str) -> Option<&'static str> {
+    (key == "misses").then_some(
+        "`misses` is removed, because it could lose values; replace it with `failover: false`, and run each store under \
+         `ringway announce --store`, which moves the values; docs/guide/own-store.md#existing-data has the steps",
+    )
 }
 
 /// Reads the settings of a list of servers from their section. `unnamed` is its `list`, if the caller has read that
@@ -79,8 +89,7 @@ pub(super) fn of_section(
     let health = health(section, &routing.upstream);
     routing.checks_responses = health.as_ref().is_some_and(|health| health.probe != Probe::Connect);
     routing.failover = failover::read(section);
-    routing.ask_former_owner = ask_former_owner(section);
-    routing.slow_start = slow_start(section, routing.ask_former_owner.is_some());
+    routing.slow_start = slow_start(section);
     routing.queue = queue(section);
     super::timeouts::check_queue(section, routing);
     failures(section, &mut routing.failures);
@@ -115,27 +124,10 @@ fn failures(section: &Section<'_>, limits: &mut FailureLimits) {
     section.count("server_percent_max", &mut limits.server_percent_max, 1..=100, because);
 }
 
-/// Reads for how long a newly joined server may lack data. During this time, a 404 from that server is checked with the
-/// key's former owner.
-fn ask_former_owner(section: &Section<'_>) -> Option<Duration> {
-    let misses = section.section("misses", &["ask_former_owner"])?;
-    let because = "for this long after a backend joins, each 404 from it costs a second request, to the key's former owner";
-    let mut time = HOUR * 168;
-    misses.time("ask_former_owner", &mut time, SECOND..=HOUR * 24 * 365, because);
-    Some(time)
-}
-
-fn slow_start(section: &Section<'_>, has_misses: bool) -> Duration {
+fn slow_start(section: &Section<'_>) -> Duration {
     let mut time = Duration::ZERO;
     let because = "a new or returning backend gets its keys one by one during this time";
     section.time("slow_start", &mut time, Duration::ZERO..=HOUR, because);
-    if has_misses && !time.is_zero() {
-        section
-            .refuse("slow_start", "cannot be used together with `misses`")
-            .accepted("one of `slow_start` and `misses`")
-            .because("a write to backends that store values must reach the owner of its key")
-            .remedy("take `slow_start` out");
-    }
     time
 }
 

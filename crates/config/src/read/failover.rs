@@ -17,8 +17,6 @@ struct ListFacts {
     written: Option<bool>,
     /// A setting of the list itself that needs other backends.
     needed_by: Option<&'static str>,
-    has_misses: bool,
-    replicas: u8,
 }
 
 /// Reads the setting. `None` if the list does not write it.
@@ -44,17 +42,14 @@ pub(super) fn settle_backends(
     root: &Section<'_>,
     routing: &mut RoutingOptions,
     backends: &mut BackendSettings,
-    replicas: u8,
 ) {
     let facts = ListFacts {
         written: routing.failover,
         needed_by: (!routing.slow_start.is_zero()).then_some("slow_start"),
-        has_misses: routing.ask_former_owner.is_some(),
-        replicas,
     };
     let has_failover = facts.decide(routing.failover_need(None));
     facts.check((root, "backends"), routing.failover_need(None), backends);
-    backends.set_failover(has_failover, facts.has_misses);
+    backends.set_failover(has_failover);
     backends.is_failover_stated = facts.states_failover();
     routing.failover = Some(has_failover);
 }
@@ -70,8 +65,6 @@ pub(super) fn settle_pools(
         let facts = ListFacts {
             written: pool.failover,
             needed_by: slow_start.or(pool.has_own_zone.then_some("own_zone")),
-            has_misses: pool.ask_former_owner.is_some(),
-            replicas: pool.cluster.replicas,
         };
         let need = routing.failover_need(Some(name));
         // The short form of a pool is a plain list, which needs no check.
@@ -79,7 +72,7 @@ pub(super) fn settle_pools(
             facts.check((&section, ""), need, &pool.backends);
         }
         let has_failover = facts.decide(need);
-        pool.backends.set_failover(has_failover, facts.has_misses);
+        pool.backends.set_failover(has_failover);
         pool.backends.is_failover_stated = facts.states_failover();
         pool.failover = Some(has_failover);
     }
@@ -156,7 +149,7 @@ impl ListFacts {
                     "take {needed_by} out if the backends store data; otherwise write `failover: true`"
                 ));
         }
-        if self.written.is_none() && !has_failover && !self.has_misses && backends.source.is_discovery() {
+        if self.written.is_none() && !has_failover && backends.source.is_discovery() {
             parent
                 .refuse_in(place, "failover", "is missing, and the backends come from service discovery")
                 .accepted("true or false")
@@ -166,19 +159,12 @@ impl ListFacts {
                 .remedy(CHOICE);
         }
         let is_announced = backends.source.gossip().is_some();
-        if !has_failover && !self.has_misses && !is_announced && parent.has(place, "hold_removed") {
+        if !has_failover && !is_announced && parent.has(place, "hold_removed") {
             parent
                 .warn_in(place, "hold_removed", "has no effect without `failover`")
                 .accepted("`hold_removed` beside `failover: true`")
                 .because("a backend that is missing from the list keeps its keys until `ringway commit`")
                 .remedy("take the line out");
-        }
-        if has_failover && self.has_misses && self.replicas > 1 {
-            parent
-                .warn_in(place, "misses", format!("can lose writes with failover and `replicas: {}`", self.replicas))
-                .accepted("`misses` without failover, or with `replicas: 1`")
-                .because("the next owner takes the writes of a backend that is down, and that backend returns with old values")
-                .remedy("set `replicas: 1` in the placement, unless the backends copy their values to each other");
         }
     }
 }
@@ -204,7 +190,6 @@ mod tests {
         for (pool, route, expected) in [
             ("", by_host, false),
             ("replicas: 3", by_host, false),
-            ("misses: {}", by_host, false),
             ("failover: true", by_host, true),
             ("slow_start: 10s", by_host, true),
             ("", "key: { sticky_cookie: backend }", true),

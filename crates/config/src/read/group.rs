@@ -115,7 +115,7 @@ mod tests {
     use crate::{Config, load_str};
 
     #[test]
-    fn only_a_pool_with_failover_and_without_misses_falls_back_to_drained_servers() {
+    fn only_a_pool_with_failover_falls_back_to_drained_servers() {
         let falls_back = |more: &str| {
             let routes =
                 if more.contains("redis") { "" } else { "routes: [{ pool: a, key: { host: true } }]" };
@@ -127,9 +127,8 @@ mod tests {
             matches!(config.pools["a"].backends.source, Source::GossipWithFallback(_))
         };
         assert_eq!(
-            ["failover: true", "", "failover: true, misses: {}", "redis: { listen: '127.0.0.1:2' }"]
-                .map(falls_back),
-            [true, false, false, false]
+            ["failover: true", "", "redis: { listen: '127.0.0.1:2' }"].map(falls_back),
+            [true, false, false]
         );
     }
 }

@@ -1,16 +1,13 @@
 //! `key:` of a route names the part of a request that is its key. `without_key:` decides what happens to requests
 //! without a key.
 
-use std::collections::BTreeMap;
-
 use ringway_proxy::tls::CertificateName::{CommonName, Dns, Uri};
 use ringway_proxy::{KeyPart, KeyPattern, KeySource, RouteMatch, RouteOptions, RoutePolicy, RoutingOptions};
 use ringway_topology::ProxyRing;
 
-use super::{key_of_former_proxy, other_server, sticky};
+use super::{key_of_former_proxy, sticky};
 use crate::problem::echo;
 use crate::section::{Field, Section};
-use crate::settings::PoolSettings;
 
 /// Largest number of places in which one route looks for a key.
 const SOURCES_MAX: usize = 8;
@@ -359,26 +356,15 @@ fn check_order(field: &Field<'_>, sources: &[KeySource]) -> Option<()> {
     Some(())
 }
 
-/// Refuses a key in the body where others must find the key in the head.
-pub(super) fn check_body(
-    item: &Field<'_>,
-    route: &RouteOptions,
-    routing: &RoutingOptions,
-    pools: &BTreeMap<String, PoolSettings>,
-) {
+/// Refuses a key in the body for storage nodes, which must find the key in the head.
+pub(super) fn check_body(item: &Field<'_>, route: &RouteOptions, routing: &RoutingOptions) {
     let no_policy = RoutePolicy::default();
     let policy = routing.policies.get(&route.name).unwrap_or(&no_policy);
-    let (conflict, because) = if !policy.has_pool() && !routing.headers.plain_backends {
-        ("the nodes of `gossip`", "a storage node reads the key from the path")
-    } else if other_server::has_misses(policy, routing, pools) {
-        ("`misses`", "former owners get a `GET` or `DELETE` without the body")
-    } else {
-        return;
-    };
-    if route.key.has_body() {
-        item.refuse(format!("a key in the body cannot be used with {conflict}"))
-            .accepted("`json` and `conversation` for `backends` or a pool, without `misses`")
-            .because(because)
+    let has_storage_nodes = !policy.has_pool() && !routing.headers.plain_backends;
+    if has_storage_nodes && route.key.has_body() {
+        item.refuse("a key in the body cannot be used with the nodes of `gossip`")
+            .accepted("`json` and `conversation` for `backends` or a pool")
+            .because("a storage node reads the key from the path")
             .remedy("take the key from the path");
     }
 }

@@ -113,12 +113,11 @@ mod tests {
     }
 
     #[test]
-    fn pods_have_data_without_failover_with_misses_and_with_redis() {
+    fn pods_have_data_without_failover_and_with_redis() {
         let have_data = |more| read("service: a", more).unwrap().pods.have_data;
         assert_eq!(
-            ["failover: true", "failover: false", "misses: {}", "redis: { listen: '127.0.0.1:1' }"]
-                .map(have_data),
-            [false, true, true, true]
+            ["failover: true", "failover: false", "redis: { listen: '127.0.0.1:1' }"].map(have_data),
+            [false, true, true]
         );
     }
 

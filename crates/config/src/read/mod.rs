@@ -223,8 +223,8 @@ fn proxy(root: &Section<'_>, environment: Environment<'_>) -> Option<Config> {
     tables::check(root, &tables, &routing);
     // A refused route may have said that its pool needs failover.
     if !route_items.is_empty() {
-        if let Some((backends, cluster)) = backends.as_mut().zip(cluster.as_ref()) {
-            failover::settle_backends(root, &mut routing, backends, cluster.replicas);
+        if let Some(backends) = &mut backends {
+            failover::settle_backends(root, &mut routing, backends);
         }
         failover::settle_pools(root, &routing, &mut pools);
         failover::settle_routes(&route_items, &mut routing, &pools);

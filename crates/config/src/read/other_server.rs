@@ -48,12 +48,7 @@ pub(super) fn read(root: &Section<'_>, route: &Section<'_>, policy: &mut RoutePo
 }
 
 /// Refuses `spread` in a route whose keys must stay at one backend, or have none.
-pub(super) fn check_spread(
-    item: &Field<'_>,
-    route: &RouteOptions,
-    routing: &RoutingOptions,
-    pools: &BTreeMap<String, PoolSettings>,
-) {
+pub(super) fn check_spread(item: &Field<'_>, route: &RouteOptions, routing: &RoutingOptions) {
     let Some(policy) = routing.policies.get(&route.name).filter(|policy| policy.spread.is_some()) else {
         return;
     };
@@ -64,11 +59,6 @@ pub(super) fn check_spread(
             route.reads.is_any(),
             "together with `reads: any`",
             "that already sends all keys to several backends",
-        ),
-        (
-            has_misses(policy, routing, pools),
-            "together with `misses`",
-            "only the owner of a key has its value",
         ),
         (
             matches!(route.key, KeySource::Unkeyed),
@@ -84,16 +74,6 @@ pub(super) fn check_spread(
                 "take `spread` out; `queue` protects the neighbours of a key that must stay at its backend",
             );
     }
-}
-
-/// Whether a pool of a route has `misses`.
-pub(super) fn has_misses(
-    policy: &RoutePolicy,
-    routing: &RoutingOptions,
-    pools: &BTreeMap<String, PoolSettings>,
-) -> bool {
-    (!policy.has_pool() && routing.ask_former_owner.is_some())
-        || pools.iter().any(|(name, pool)| policy.reaches(name) && pool.ask_former_owner.is_some())
 }
 
 /// Keeps the pools awake whose routes choose by the state of the servers. A sleeping pool knows nothing of them.

@@ -34,13 +34,8 @@ pub(super) fn read(
     network: &Network,
 ) -> BTreeMap<String, PoolSettings> {
     let Some(field) = root.field("pools") else { return BTreeMap::new() };
-    let mut general = RoutingOptions {
-        failover: None,
-        ask_former_owner: None,
-        slow_start: Duration::ZERO,
-        queue: None,
-        ..general.clone()
-    };
+    let mut general =
+        RoutingOptions { failover: None, slow_start: Duration::ZERO, queue: None, ..general.clone() };
     if !root.has("outlier", "dead_percent_max") {
         // As at the top of the file: this process checks the servers itself.
         general.outlier.dead_percent_max = 100;
@@ -101,7 +96,6 @@ fn pool(field: &Field<'_>, general: &RoutingOptions, network: &Network) -> Optio
         budget: routing.budget,
         outlier: routing.outlier,
         failover: routing.failover,
-        ask_former_owner: routing.ask_former_owner,
         slow_start: routing.slow_start,
         queue: routing.queue,
         failures: routing.failures,
@@ -120,12 +114,15 @@ fn may_wait(routing: &RoutingOptions) -> bool {
     has_room && WAKE_TIME_MAX <= (*time).min(routing.upstream.total_timeout)
 }
 
-/// The remedy for a setting of a gossip cluster.
+/// The remedy for a setting of a gossip cluster, or of an earlier version.
 fn foreign_to_pool(key: &str) -> Option<&'static str> {
-    matches!(key, "ownership" | "cluster").then_some(
-        "a pool has backends; a proxy can follow one gossip cluster, with `cluster` and `gossip` at the top of the \
-         file and routes without `pool`",
-    )
+    match key {
+        "ownership" | "cluster" => Some(
+            "a pool has backends; a proxy can follow one gossip cluster, with `cluster` and `gossip` at the top of the \
+             file and routes without `pool`",
+        ),
+        _ => backends::upgrade_step(key),
+    }
 }
 
 /// Reads `["10.0.0.11:8080", "10.0.0.12:8080"]`. Each server is named after its address.
@@ -358,22 +355,6 @@ mod tests {
         assert_eq!(list.len(), BACKENDS_MAX);
         let refusal = load_pool(&addresses(BACKENDS_MAX + 1)).unwrap_err();
         assert!(refusal.contains("at most 4096"), "{refusal}");
-    }
-
-    #[test]
-    fn misses_with_failover_and_several_replicas_is_a_warning() {
-        let list = "list: { a: '10.0.0.1:80' }, misses: {}, failover: true";
-        for (settings, route, expected) in [
-            (format!("pools: {{ api: {{ {list} }} }}"), "pool: api,", true),
-            (format!("pools: {{ api: {{ {list}, replicas: 1 }} }}"), "pool: api,", false),
-            (format!("backends: {{ {list} }}"), "", true),
-            (format!("backends: {{ {} }}", list.replace("true", "false")), "", false),
-            (format!("backends: {{ {list} }}\ncluster: {{ replicas: 1 }}"), "", false),
-        ] {
-            let text = format!("{settings}\nroutes: [{{ {route} key: {{ host: true }} }}]\n");
-            let warnings = format!("{:?}", load_str("f.yaml", &text).unwrap().warnings);
-            assert_eq!(warnings.contains("can lose writes"), expected, "{text}: {warnings}");
-        }
     }
 
     #[test]

@@ -363,19 +363,10 @@ pub(super) fn fit_pool(
             && (*key != "health" || has_http_check)
             && (*key != "hold_removed" || !options.is_cache)
     };
-    for key in [
-        "replicas",
-        "failover",
-        "misses",
-        "outlier",
-        "retry_budget",
-        "health",
-        "hold_removed",
-        "slow_start",
-        "queue",
-    ]
-    .into_iter()
-    .filter(is_set)
+    for key in
+        ["replicas", "failover", "outlier", "retry_budget", "health", "hold_removed", "slow_start", "queue"]
+            .into_iter()
+            .filter(is_set)
     {
         pool.refuse(key, "has no effect beside `redis`")
             .accepted("the settings that config/redis.yaml names")

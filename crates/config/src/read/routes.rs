@@ -48,8 +48,8 @@ pub(super) fn routes<'t>(
     for (index, item) in items.iter().enumerate() {
         if let Some(route) = &routes[index] {
             check_against_earlier(item, route, &routes[..index], options);
-            key::check_body(item, route, options, pools);
-            other_server::check_spread(item, route, options, pools);
+            key::check_body(item, route, options);
+            other_server::check_spread(item, route, options);
             super::timeouts::check_route(item, route, options, pools);
         }
     }

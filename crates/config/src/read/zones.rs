@@ -29,11 +29,6 @@ pub(super) fn has_own_zone(pool: &Section<'_>, routing: &RoutingOptions) -> bool
             .remedy(
                 "take the line out; with `router.zone`, the reads at `redis.read_listen` stay in their zone",
             );
-    } else if routing.ask_former_owner.is_some() {
-        pool.refuse("own_zone", "cannot be used together with `misses`")
-            .accepted("one of `own_zone` and `misses`")
-            .because("a value that is stored in one zone would not be found from another")
-            .remedy("take `own_zone` out");
     } else if routing.zone.is_none() {
         pool.refuse("own_zone", "is set, and this proxy has no zone")
             .accepted("`own_zone` in a file with `router.zone`")
@@ -79,7 +74,6 @@ mod tests {
         let outside_pools = format!("{zone}\nbackends: {{ list: {{ c1: 'a:1' }}, own_zone: true }}");
         for (result, expected) in [
             (http_pool("", "own_zone: true"), "this proxy has no zone"),
-            (http_pool(zone, "own_zone: true, misses: {}"), "together with `misses`"),
             (load(&redis), "together with `redis`"),
             (load(&outside_pools), "`own_zone` goes into a pool"),
         ] {

@@ -178,7 +178,7 @@ front_door: { ",
 );
 
 const LIST: &str = "\
-backends: { list: { any-name: { address: a, zone: a, metadata: { any-name: a } } }, misses: {}, queue: {},
+backends: { list: { any-name: { address: a, zone: a, metadata: { any-name: a } } }, queue: {},
              failures: {}, health: { check: http, host: a, statuses: [a] } }";
 const SHORT_LIST: &str = concat!(
     "backends: { list: { any-name: a } }\nlisten: { data: [a], plain: [a] }\nfront_door: { ",

@@ -3,10 +3,8 @@ pools:
   warming: { list: ["10.0.0.11:8080"], failover: false, slow_start: 30s }
   shop: { list: ["10.0.0.12:8080"], failover: false }
   unclear: { list: ["10.0.0.13:8080"], failover: sometimes }
-  copies: { list: ["10.0.0.14:8080"], failover: true, misses: {} }
   files: { list: ["10.0.0.15:8080"], hold_removed: 1m }
 routes:
-  - { match: { path: /copies/** }, key: { target: true }, pool: copies }
   - { match: { path: /files/** }, key: { target: true }, pool: files }
   - { match: { path: /found/** }, key: { target: true }, pool: found }
   - { match: { path: /warming/** }, key: { target: true }, pool: warming }

@@ -1,4 +1,4 @@
-pools: { web: ["10.0.0.1:80"], cache: { list: ["10.0.0.2:80"], misses: {} } }
+pools: { web: ["10.0.0.1:80"] }
 routes:
   - { match: { pattern: ['^/(a', '^/(?!b)', '~* ^/c', '^/Körbe', '^admin/', '^/a\?b'] }, pool: web }
   - { match: { pattern: '^/d', path: /d, ignore_suffix: true }, pool: web }
@@ -8,5 +8,4 @@ routes:
   - { match: { pattern: '^/f/(.*)' }, rewrite: "/$1", pool: web }
   - { match: { path: ["/g/{id}", /h] }, rewrite: "/{id}", pool: web }
   - { match: { path: /i }, key: { json: user.id }, pool: web }
-  - { match: { path: /j }, key: { conversation: true }, pool: cache }
   - { match: { path: "/k/**" }, rewrite: /, pool: web }

@@ -30,11 +30,6 @@ const CHANGES_NAMED_MAX: usize = 6;
 pub enum OwnerChanges {
     /// At once: the pool has failover, or its protocol has commits of its own.
     AtOnce,
-    /// At once if the placement settings stay. For announced backends with `misses`, which leave their list only by an order.
-    WhileSettingsStay,
-    /// At once if `misses` still finds every value: the key hash stays, and so does each backend that has keys. Otherwise by a
-    /// commit.
-    WhileFormerOwnersStay,
     /// By a commit.
     ByCommit,
 }
@@ -134,18 +129,18 @@ impl Commits {
         self.pending.as_ref().map(|(_, change)| change)
     }
 
-    /// Takes a list with distinct names. `rule` is not [`OwnerChanges::AtOnce`].
+    /// Takes a list with distinct names.
     ///
     /// # Errors
     /// The list would be the first one, and does not place every backend.
-    pub(super) fn follow(&mut self, list: Vec<Backend>, rule: OwnerChanges) -> Result<(), String> {
+    pub(super) fn follow(&mut self, list: Vec<Backend>) -> Result<(), String> {
         let listed: BTreeMap<_, _> = list.into_iter().map(|backend| (backend.id.clone(), backend)).collect();
         let is_new_pool = |committed: &CommittedList| self.is_unconfirmed && !committed.knows_any(&listed);
         let known = self.committed.as_ref().filter(|committed| !is_new_pool(committed));
         let desired = desired_layout(&self.desired_settings, &listed, known.map(|it| &it.layout))?;
         let change = match known {
             Some(_) if listed.values().all(Backend::is_forwarding) => None,
-            Some(committed) => self.change_to(&committed.layout, &desired, rule),
+            Some(committed) => self.change_to(&committed.layout, &desired),
             None => None,
         };
         self.is_unconfirmed = false;
@@ -199,7 +194,7 @@ impl Commits {
     }
 
     /// `None` if the desired layout needs no commit.
-    fn change_to(&self, committed: &Layout, desired: &Layout, rule: OwnerChanges) -> Option<PendingChange> {
+    fn change_to(&self, committed: &Layout, desired: &Layout) -> Option<PendingChange> {
         if committed == desired {
             return None;
         }
@@ -207,17 +202,6 @@ impl Commits {
             |(id, share): &(&NodeId, &Share)| !share.is_drained && !desired.backends.contains_key(id);
         let missing: Vec<_> =
             committed.backends.iter().filter(is_missing).map(|(id, _)| id.clone()).collect();
-        let is_allowed = match rule {
-            OwnerChanges::AtOnce => true,
-            OwnerChanges::WhileSettingsStay => committed.settings == desired.settings,
-            OwnerChanges::WhileFormerOwnersStay => {
-                committed.settings == desired.settings && missing.is_empty()
-            }
-            OwnerChanges::ByCommit => false,
-        };
-        if is_allowed {
-            return None;
-        }
         // Sources repeat their lists, and a placement may take long.
         if let Some((_, change)) = self.pending.as_ref().filter(|(layout, _)| layout == desired) {
             return Some(change.clone());

@@ -216,7 +216,7 @@ impl BackendPlane {
         } else if previous == OwnerChanges::AtOnce && self.read_at.is_some() {
             let in_use = self.list.entries().map(|entry| entry.backend.clone()).collect();
             // An error leaves nothing committed, and the source's list is the first one then.
-            let _ = self.commits.follow(in_use, rule);
+            let _ = self.commits.follow(in_use);
         }
     }
 
@@ -465,19 +465,18 @@ impl BackendPlane {
         }
         ListProblem::check(&list).map_err(|problem| problem.to_string())?;
         let reported = self.commits.pending().cloned();
-        self.commits.follow(list, self.owner_changes)?;
+        self.commits.follow(list)?;
         if let Some(change) = self.commits.pending().filter(|change| reported.as_ref() != Some(change)) {
             self.events.push_back(BackendEvent::ChangePending(change.clone()));
         }
         self.use_committed_backends(now, unread_for)
     }
 
-    /// No other backend may own keys, whatever `hold_removed` says. A drained one owns none, and `misses` may still ask it.
+    /// No other backend may own keys, whatever `hold_removed` says.
     fn use_committed_backends(&mut self, now: Duration, unread_for: Duration) -> Result<ListChanges, String> {
         let backends = self.commits.backends(|id| self.list.get(id));
         let committed: BTreeSet<&NodeId> = backends.iter().map(|backend| &backend.id).collect();
-        let holds_drained = self.owner_changes != OwnerChanges::ByCommit;
-        let removals = self.list.retain(|it| committed.contains(&it.id) || (holds_drained && it.drain));
+        let removals = self.list.retain(|it| committed.contains(&it.id));
         let mut changes = self.use_backends(now, backends, unread_for)?;
         changes.events.extend(removals);
         Ok(changes)

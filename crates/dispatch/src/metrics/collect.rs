@@ -11,7 +11,7 @@ use super::declare::number;
 use super::queue::QueueCells;
 use super::routes::{NO_ROUTE, RouteCells};
 use super::worker::{
-    ClaimHint, EJECTED_FAILING, FormerOwner, LayerFailure, Misdirected, NodeCells, RequestClass, StatusClass,
+    ClaimHint, EJECTED_FAILING, LayerFailure, Misdirected, NodeCells, RequestClass, StatusClass,
     UnknownOutcome, WorkerCells,
 };
 use super::{Durations, Metric, Metrics, MetricsState, RegisterError, Series};
@@ -184,11 +184,6 @@ const METRICS: &[Metric<Scrape>] = &[
         "upstream_connections_opened_total",
         "Connections opened to backends, by backend.",
         |scrape| scrape.per_node(|node| number(node.connections.opened.value())),
-    ),
-    Metric::counter(
-        "former_owner_requests_total",
-        "Requests to the owner that a key had before the list of backends changed, by outcome.",
-        |scrape| scrape.labelled::<FormerOwner, _>("outcome", |cells| &cells.former_owner),
     ),
     Metric::counter("access_log_lines_total", "Lines written to the access log.", |scrape| {
         scrape.counter(|cells| &cells.access_log.lines)

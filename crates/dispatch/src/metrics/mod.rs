@@ -33,8 +33,8 @@ pub use traffic::{
     CauseTraffic, ClassCounts, Handshakes, LostLogLines, NodeTraffic, RouteTraffic, TrafficTotals,
 };
 pub use worker::{
-    ClaimHint, FormerOwner, HoldGuard, LayerFailure, Misdirected, NodeMetrics, RequestClass, RouteLabel,
-    RouteMetrics, StatusClass, UnknownOutcome, UpstreamConnectionGuard, WorkerMetrics,
+    ClaimHint, HoldGuard, LayerFailure, Misdirected, NodeMetrics, RequestClass, RouteLabel, RouteMetrics,
+    StatusClass, UnknownOutcome, UpstreamConnectionGuard, WorkerMetrics,
 };
 
 use worker::{NamedCounters, WorkerCells};

@@ -104,20 +104,6 @@ label! {
 }
 
 label! {
-    /// The outcome of a request to a server that owned the key before.
-    FormerOwner {
-        /// The server had the value that the owner lacked.
-        Found = "found",
-        /// The server responded to a read, but not with the value.
-        Absent = "absent",
-        /// The server deleted its value, after a `PUT` at the owner or for a client's `DELETE`.
-        Removed = "removed",
-        /// The server did not respond to a read, or failed to delete its value after a `PUT`.
-        Failed = "failed",
-    }
-}
-
-label! {
     /// How a layer that a program has added to the proxy has failed.
     LayerFailure {
         /// The layer returned an error.
@@ -170,7 +156,6 @@ pub(crate) struct WorkerCells {
     pub(crate) body_memory: Gauge,
     pub(crate) waiting_bodies: Gauge,
     pub(crate) hold_duration: Histogram,
-    pub(crate) former_owner: PerLabel<{ FormerOwner::COUNT }>,
     pub(crate) layer_responses: PerLabel<{ StatusClass::COUNT }>,
     pub(crate) layer_failures: PerLabel<{ LayerFailure::COUNT }>,
     pub(crate) access_log: AccessLogCells,
@@ -266,7 +251,6 @@ impl WorkerCells {
             body_memory: Gauge::default(),
             waiting_bodies: Gauge::default(),
             hold_duration: Histogram::default(),
-            former_owner: Default::default(),
             layer_responses: Default::default(),
             layer_failures: Default::default(),
             access_log: AccessLogCells::default(),
@@ -388,11 +372,6 @@ impl WorkerMetrics {
     /// Counts a response from a node that has a higher epoch than this router knows.
     pub fn epoch_ahead(&self) {
         self.cells.epochs_ahead.increment();
-    }
-
-    /// Counts a request to a server that owned the key before.
-    pub fn former_owner(&self, outcome: FormerOwner) {
-        counters::count(&self.cells.former_owner, outcome);
     }
 
     /// Counts a response that a layer has made itself.

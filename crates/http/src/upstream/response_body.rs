@@ -256,7 +256,7 @@ impl Drop for UpstreamBody {
 }
 
 impl UpstreamBody {
-    /// The body of a response that the router makes in the place of a node.
+    /// A body without bytes.
     #[must_use]
     pub fn empty() -> Self {
         Self { unparsed_head: None, frame: None, stream: None, _outstanding: None }

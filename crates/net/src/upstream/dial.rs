@@ -33,7 +33,7 @@ pub enum Fallback {
     OwnRule,
     /// Another backend can serve the request. The wait also ends while a dial is overdue.
     OtherBackend(Duration),
-    /// The same at the cost of a session or a stored value, so the wait is longer unless the backend refuses.
+    /// The same at the cost of a session or a room, so the wait is longer unless the backend refuses.
     LoseState(Duration),
     /// The request would fail. It waits for a paused backend, and during a young outage.
     Fail,

@@ -6,9 +6,7 @@ mod bodies;
 mod body_keys;
 mod claimed;
 mod following;
-mod former_owner;
 mod harness;
-mod kept_values;
 mod keyless;
 mod large_values;
 mod layers;
@@ -37,7 +35,7 @@ use http_body_util::{BodyExt, StreamBody};
 use ringway_dispatch::time_limits::HEALTH_WATCH_DELAY;
 use ringway_http::task_yield::InFlightGuard;
 use ringway_route::BudgetOptions;
-use ringway_topology::{Health, Map, NodeId, NodeIndex, Owner, Ownership, Partition, StoreId};
+use ringway_topology::{Health, NodeId, NodeIndex, Owner, Ownership, Partition, StoreId};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 

@@ -84,14 +84,11 @@ struct Outcome {
     error: Option<&'static str>,
 }
 
-/// Begins the span of one copy of the request. `own_method`: that of a request which the router has made itself.
+/// Begins the span of one copy of the request.
 #[inline]
-pub(crate) fn begin_attempt(exchange: &mut Exchange<'_>, node: &Node, own_method: Option<&Method>) {
-    if let Some(Trace::Sampled(_)) = exchange.facts.trace {
-        let method = known_method(own_method.unwrap_or(exchange.method()));
-        if let Some(Trace::Sampled(spans)) = &mut exchange.facts.trace {
-            spans.begin_attempt(&exchange.routed, node, method);
-        }
+pub(crate) fn begin_attempt(exchange: &mut Exchange<'_>, node: &Node) {
+    if let Some(Trace::Sampled(spans)) = &mut exchange.facts.trace {
+        spans.begin_attempt(&exchange.routed, node, known_method(&exchange.parts.method));
     }
 }
 

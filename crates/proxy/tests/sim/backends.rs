@@ -312,16 +312,6 @@ impl Stores {
         Self { setup, values: vec![[None; KEYS]; setup.backends + 1].into() }
     }
 
-    /// Moves each value to its key's owner. An owner keeps a value that it has.
-    pub(crate) fn hand_over(&self, owner: impl Fn(Key) -> BackendId) {
-        for key in 0..KEYS {
-            for backend in 0..self.setup.backends {
-                let handed = self.with_value(backend, key, Option::take);
-                self.with_value(owner(key), key, |value| *value = value.or(handed));
-            }
-        }
-    }
-
     /// Moves a value between the two pools of a table.
     pub(crate) fn move_value(&self, key: Key, is_to_spare: bool) {
         let (from, to) = if is_to_spare { (0, self.setup.spare()) } else { (self.setup.spare(), 0) };

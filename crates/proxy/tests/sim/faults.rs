@@ -59,8 +59,6 @@ pub(crate) enum FaultKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
     List(BackendId, Listing),
-    /// Each backend gives the values of keys that it has lost to their owners.
-    HandOver,
     /// A key moves to the other pool of its table.
     Move {
         key: Key,
@@ -153,7 +151,6 @@ pub(crate) async fn operate(world: Rc<World>) {
         world.record(Event::Changed(change));
         match change {
             Change::List(backend, listing) => world.proxies.list(backend, listing),
-            Change::HandOver => world.stores.hand_over(|key| world.proxies.owner(key)),
             Change::Move { key, copy_time } => move_key(&world, key, copy_time).await,
             Change::Reload { renews_connections } => world.proxies.reload(renews_connections),
             Change::Takeover(takeover) => take_over(&world, takeover).await,

@@ -29,7 +29,7 @@ pub(crate) enum Event {
     Dialed(Link),
     Connected(Link),
     Dropped(Link),
-    Sent { id: RequestId, link: Link, is_delete: bool, queued_at: Millis },
+    Sent { id: RequestId, link: Link, queued_at: Millis },
     Retransmitted { id: RequestId, link: Link },
     // At a backend.
     Received { id: RequestId, backend: BackendId, is_intact: bool },
@@ -115,7 +115,6 @@ pub(crate) struct Sending {
     /// Earlier than `at` if the socket was full.
     pub(crate) queued_at: Millis,
     pub(crate) link: Link,
-    pub(crate) is_delete: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -163,8 +162,8 @@ impl History {
                 Event::Ended { id, ref outcome } => {
                     (records[id].ended, records[id].outcome) = (at, outcome.clone())
                 }
-                Event::Sent { id, link, is_delete, queued_at } => {
-                    records[id].sends.push(Sending { at, queued_at, link, is_delete })
+                Event::Sent { id, link, queued_at } => {
+                    records[id].sends.push(Sending { at, queued_at, link })
                 }
                 Event::Applied { id, has_effect, .. } => {
                     records[id].applied.push(at);

@@ -88,7 +88,6 @@ pub(crate) enum Protocol {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Routing {
     Key,
-    Misses,
     /// A table names the main pool or the spare pool. The backends of a pool share their values.
     Table,
     Busy,

@@ -121,10 +121,6 @@ impl Proxies {
         self.publish_claims(&self.all[proxy]);
     }
 
-    pub(crate) fn owner(&self, key: Key) -> BackendId {
-        self.setup.owners(key, &self.list.borrow())[0]
-    }
-
     /// Puts the key's row on hold. Returns whether it has named the spare pool, and each proxy's open requests.
     pub(crate) fn hold(&self, key: Key) -> (bool, Vec<HeldRow>) {
         let pool = std::mem::replace(&mut self.rows.borrow_mut()[key], "hold");
@@ -289,7 +285,6 @@ fn routing_options(
     };
     match setup.routing {
         Routing::Key | Routing::Owner => {}
-        Routing::Misses => options.ask_former_owner = Some(Duration::from_secs(3_600)),
         Routing::Table => {
             (policy.pool, policy.pool_by_key) = (None, Some(PoolByKey::Table(TABLE.to_owned())));
             options

@@ -14,8 +14,7 @@ use crate::layer::Layer;
 use crate::plan::Operation::{Call, Get, Post, Put, Stream};
 use crate::plan::Protocol::{Http1, Http2};
 use crate::plan::{
-    CONNECT_TIMEOUT, Conduct, LOSS_DELAY, Millis, Operation, Plan, Protocol, REPLAY_BYTES, Request, Routing,
-    Setup,
+    CONNECT_TIMEOUT, Conduct, LOSS_DELAY, Millis, Operation, Plan, Protocol, Request, Routing, Setup,
 };
 use crate::{invariants, world};
 
@@ -296,68 +295,6 @@ fn hanging_backend_delays_no_key_of_another_backend() {
 }
 
 #[test]
-fn read_asks_a_former_owner_during_the_probe_after_its_ejection() {
-    let plan = plan(Setup { routing: Routing::Misses, ..Setup::default() }).request(0, Put);
-    let plan =
-        plan.change(10, Change::List(0, Listing::Drained)).fault(Errors, 20..1_000).series(100..700, Get);
-    let history = plan.with(Request { work: 100, ..Request::new(20_000, Get) }).request(20_150, Get).run();
-    history.expect(7.., |it| it.served_by() == Some(0));
-}
-
-#[test]
-fn puts_at_the_owner_and_at_its_substitute_do_not_delete_each_other() {
-    for bytes in [64, 2 * REPLAY_BYTES] {
-        for work in [0, 15, 19, 25, 60] {
-            // One write is the probe of the ejected owner, so the other one goes to the next owner.
-            let plan = plan(Setup { routing: Routing::Misses, ..Setup::default() }).fault(Errors, 1..1_000);
-            let [probe, other] = [(10_000, 20), (10_001, work)].map(|(at, work)| Request {
-                work,
-                bytes,
-                ..Request::new(at, Put)
-            });
-            let history = plan.series(100..700, Get).with(probe).with(other).request(20_000, Get).run();
-            history.expect(8.., |it| matches!(it.head, Some(Head::Backend { value: Some(6 | 7), .. })));
-        }
-    }
-}
-
-#[test]
-fn put_is_repeated_if_its_key_has_visited_a_former_owner_during_the_delete() {
-    let mut plan = plan(Setup { routing: Routing::Misses, ..Setup::default() }).request(0, Put);
-    for (at, listing) in [(10, Listing::Drained), (220, Listing::Active), (250, Listing::Drained)] {
-        plan = plan.change(at, Change::List(0, listing));
-    }
-    // The `DELETE` of the slow write lasts from 200 to 300 ms.
-    let plan = plan.with(Request { work: 100, ..Request::new(100, Put) }).request(230, Put);
-    let history = plan.request(1_000, Get).run();
-    history.expect(3.., |it| matches!(it.head, Some(Head::Backend { value: Some(1 | 2), .. })));
-}
-
-#[test]
-fn write_with_misses_is_not_undone_by_a_short_outage_of_its_owner() {
-    for protocol in [Http1, Http2] {
-        for (kind, length) in [(Pause, 1_800), (Pause, 6_000), (Cut, 1_500), (Cut, 2_700), (Restart, 1_500)] {
-            // The first connections have been closed as idle before the fault.
-            let plan = plan(Setup { routing: Routing::Misses, ..pool(2, protocol) }).request(0, Put);
-            let history =
-                plan.fault(kind, 40_000..40_000 + length).request(40_010, Put).request(60_000, Get).run();
-            history.expect(2.., |it| matches!(it.head, Some(Head::Backend { value: Some(1), .. })));
-        }
-    }
-}
-
-#[test]
-fn delete_does_not_skip_a_former_owner_in_a_short_outage() {
-    let faults = [(Pause, 1_800), (Pause, 6_000), (Restart, 400), (Restart, 1_800), (Cut, 1_500)];
-    for (protocol, (kind, length)) in faults.into_iter().flat_map(|it| [(Http1, it), (Http2, it)]) {
-        let plan = plan(Setup { routing: Routing::Misses, ..pool(2, protocol) }).request(0, Put);
-        let plan = plan.change(10, Change::List(0, Listing::Drained)).fault(kind, 40_000..40_000 + length);
-        let history = plan.request(40_010, Operation::Delete).run();
-        history.expect(1.., |it| it.served_by() == (length < 2_000).then_some(0));
-    }
-}
-
-#[test]
 fn write_that_queues_behind_a_dial_has_waited() {
     let write = Request { conduct: Conduct::ClosesAfter(5), work: 100, ..Request::new(10, Put) };
     let plan = plan(Setup { connections_max: 2, ..pool(1, Http1) }).request(0, Get);
@@ -434,11 +371,9 @@ fn warming_owner_takes_the_requests_that_no_other_backend_accepts() {
 }
 
 #[test]
-fn slow_start_applies_to_new_keys_of_busy_and_never_with_misses() {
-    for (routing, backend) in [(Routing::Busy, 2), (Routing::Misses, 1)] {
-        let history = rejoin(Setup { routing, ..warming() }).with(of_key_1(2_000, Post)).run();
-        history.expect(0.., |it| it.served_by() == Some(backend));
-    }
+fn slow_start_applies_to_new_keys_of_busy() {
+    let history = rejoin(Setup { routing: Routing::Busy, ..warming() }).with(of_key_1(2_000, Post)).run();
+    history.expect(0.., |it| it.served_by() == Some(2));
 }
 
 #[test]

@@ -60,7 +60,7 @@ pub(crate) fn plan(seed: u64) -> Plan {
         now: 0,
         list: Vec::new(),
         fault_kinds: (0..dice.pick([0, 1, 1, 1, 2, 3])).map(|_| dice.pick(FAULT_KINDS)).collect(),
-        has_changes: matches!(setup.routing, Routing::Misses | Routing::Table) || dice.percent(40),
+        has_changes: setup.routing == Routing::Table || dice.percent(40),
         stream_percent: dice.pick([0, 0, 0, 0, 25]),
         upload_percent: dice.pick([0, 0, 0, 20]),
         impatient_percent: dice.pick([0, 0, 40]),
@@ -91,8 +91,7 @@ pub(crate) fn plan(seed: u64) -> Plan {
 
 fn setup(seed: u64, dice: &mut Dice) -> Setup {
     use Routing::*;
-    let routing =
-        dice.pick([Key, Key, Key, Key, Misses, Misses, Misses, Table, Table, Busy, Sticky, Sticky, Keyless]);
+    let routing = dice.pick([Key, Key, Key, Key, Table, Table, Busy, Sticky, Sticky, Keyless]);
     let total_timeout = dice.pick(DEADLINES);
     Setup {
         seed,
@@ -100,11 +99,11 @@ fn setup(seed: u64, dice: &mut Dice) -> Setup {
         buffer_bytes: dice.pick([2 << 10, 64 << 10]),
         proxies: dice.pick([1, 1, 1, 2]),
         workers_per_proxy: dice.pick(WORKERS),
-        backends: dice.pick([1, 2, 3]).max(if routing == Misses { 2 } else { 1 }),
+        backends: dice.pick([1, 2, 3]),
         replicas: dice.pick([1, 2, 2]),
         backend_protocol: dice.pick([Protocol::Http1, Protocol::Http1, Protocol::Http2]),
         routing,
-        has_backup: !matches!(routing, Misses | Table) && dice.percent(30),
+        has_backup: routing != Table && dice.percent(30),
         retries_on_503: dice.percent(25),
         aborts_on_close: dice.percent(15),
         retries: dice.pick([0, 1, 1, 1, 2]),
@@ -144,7 +143,7 @@ impl Planner {
     fn choose_theme(&mut self) {
         use FaultKind::*;
         let (setup, dice) = (&mut self.plan.setup, &mut self.dice);
-        match dice.0.below(10) {
+        match dice.0.below(8) {
             // Clients leave while their requests are retried.
             0 => {
                 (self.impatient_percent, self.http2_percent, setup.retries_on_503) = (70, 0, true);
@@ -155,20 +154,13 @@ impl Planner {
                 (setup.routing, setup.backends, setup.replicas) = (Routing::Key, 2, 2);
                 (self.fault_kinds, self.has_changes, self.stream_percent) = (vec![Cut], false, 0);
             }
-            // Values change their owners.
-            2 | 3 => {
-                (setup.routing, setup.backends, setup.has_backup) =
-                    (Routing::Misses, dice.pick([2, 2, 3]), false);
-                (setup.total_timeout, setup.head_timeout, self.has_changes) = (15_000, 15_000, true);
-                self.fault_kinds = Vec::from_iter(dice.percent(50).then_some(Errors));
-            }
             // Streams begin on connections that time out as idle.
-            4 => {
+            2 => {
                 (self.stream_percent, self.http2_percent, setup.client_idle_timeout) = (20, 100, 300);
                 (self.fault_kinds, self.has_changes) = (Vec::new(), false);
             }
             // A backend is ejected, and returns.
-            5 => {
+            3 => {
                 setup.routing = Routing::Key;
                 setup.backends = 2;
                 setup.replicas = 2;
@@ -265,20 +257,14 @@ impl Planner {
         } else {
             let backend = self.dice.mostly_first(self.list.len());
             let is_last_owner = self.list.iter().filter(|listing| listing.has_keys()).count() == 1;
-            self.list[backend] = match (self.list[backend], routing, is_last_owner) {
-                (Active, Routing::Misses, false) => Drained,
-                (Active, Routing::Misses, true) => return,
-                (Active, _, false) => self.dice.pick([Dead, Drained, Stopped, Removed]),
-                (Active, _, true) => self.dice.pick([Dead, Stopped]),
+            self.list[backend] = match (self.list[backend], is_last_owner) {
+                (Active, false) => self.dice.pick([Dead, Drained, Stopped, Removed]),
+                (Active, true) => self.dice.pick([Dead, Stopped]),
                 _ => Active,
             };
             Change::List(backend, self.list[backend])
         };
         self.plan.changes.push((self.now, change));
-        if routing == Routing::Misses && self.dice.percent(60) {
-            self.now += self.dice.time([0, 100]);
-            self.plan.changes.push((self.now, Change::HandOver));
-        }
     }
 
     /// A write that is probably under way when the disturbance begins, and a read of its value.
@@ -312,17 +298,14 @@ impl Planner {
     fn request(&mut self, at: Millis) -> Request {
         use Operation::*;
         let (dice, setup) = (&mut self.dice, &self.plan.setup);
-        let operation = match setup.routing {
-            _ if dice.percent(self.stream_percent) => {
-                let length = dice.pick([800, 3_000, 30_000]);
-                let events = Events { length, is_announced: dice.percent(50) };
-                dice.pick([Stream { length }, Stream { length }, events])
-            }
-            Routing::Misses => dice.pick([Get, Get, Get, Get, Put, Put, Put, Delete]),
-            _ if setup.backend_protocol == Protocol::Http2 && dice.percent(40) => {
-                Call { deadline: dice.pick(DEADLINES) }
-            }
-            _ => dice.pick([Get, Get, Put, Put, Post, Post, Delete]),
+        let operation = if dice.percent(self.stream_percent) {
+            let length = dice.pick([800, 3_000, 30_000]);
+            let events = Events { length, is_announced: dice.percent(50) };
+            dice.pick([Stream { length }, Stream { length }, events])
+        } else if setup.backend_protocol == Protocol::Http2 && dice.percent(40) {
+            Call { deadline: dice.pick(DEADLINES) }
+        } else {
+            dice.pick([Get, Get, Put, Put, Post, Post, Delete])
         };
         let (worker, key) = (dice.mostly_first(setup.workers()), dice.mostly_first(KEYS));
         let mut request = Request { worker, key, ..Request::new(at, operation) };

@@ -21,10 +21,8 @@ pub(crate) const RESET_STREAM_MEMORY: Duration = Duration::from_secs(3_600);
 pub(crate) const EVENT_STREAM: &str = "text/event-stream";
 const ID_MARK: &str = "?id=";
 const ID_DIGITS: usize = 4;
-/// In both versions of HTTP, the method begins at most this far before the end of the id.
-const METHOD_DISTANCE_MAX: usize = 64;
 
-/// The target carries the request's id, so that the requests which `misses` derives have it, too.
+/// The target carries the request's id, so that [`RequestScanner`] finds it.
 pub(crate) fn target(id: RequestId, plan: &Plan) -> String {
     let request = &plan.requests[id];
     let key = if request.has_key_in_body(&plan.setup) { (request.key + 1) % KEYS } else { request.key };
@@ -61,28 +59,22 @@ pub(crate) fn field<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     headers.get(name).map(|value| value.to_str().unwrap())
 }
 
-/// Finds the requests in the bytes of a connection. The proxy's HPACK encoder writes methods and paths as plain text.
+/// Finds the requests in the bytes of a connection. The proxy's HPACK encoder writes paths as plain text.
 #[derive(Default)]
 pub(crate) struct RequestScanner {
     tail: Vec<u8>,
 }
 
 impl RequestScanner {
-    /// The id of each request whose target ends in `bytes`, and its method if that is `PUT` or `DELETE`.
-    pub(crate) fn scan(&mut self, bytes: &[u8]) -> Vec<(RequestId, Option<&'static str>)> {
+    /// The id of each request whose target ends in `bytes`.
+    pub(crate) fn scan(&mut self, bytes: &[u8]) -> Vec<RequestId> {
         let text = [&self.tail, bytes].concat();
         let marks = memchr::memchr_iter(b'?', &text).filter(|at| text[*at..].starts_with(ID_MARK.as_bytes()));
         let ends = marks.map(|at| at + ID_MARK.len() + ID_DIGITS);
-        let request = |end: usize| {
-            let head = String::from_utf8_lossy(&text[end.saturating_sub(METHOD_DISTANCE_MAX)..end]);
-            (
-                head[head.len() - ID_DIGITS..].parse().unwrap(),
-                ["PUT", "DELETE"].into_iter().find(|it| head.contains(it)),
-            )
-        };
+        let request = |end: usize| String::from_utf8_lossy(&text[end - ID_DIGITS..end]).parse().unwrap();
         let found =
             ends.filter(|end| (self.tail.len() + 1..=text.len()).contains(end)).map(request).collect();
-        self.tail = text[text.len().saturating_sub(METHOD_DISTANCE_MAX)..].to_vec();
+        self.tail = text[text.len().saturating_sub(ID_MARK.len() + ID_DIGITS)..].to_vec();
         found
     }
 }

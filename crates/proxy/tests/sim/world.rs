@@ -92,8 +92,6 @@ impl World {
     fn new(plan: Plan) -> Self {
         let (setup, start, recorder) = (plan.setup, Instant::now(), Rc::<RefCell<Recorder>>::default());
         let (delay_max, observer) = (Duration::from_millis(setup.delay_max), Rc::clone(&recorder));
-        recorder.borrow_mut().is_put =
-            plan.requests.iter().map(|it| it.operation == crate::plan::Operation::Put).collect();
         sim::start(
             NetworkOptions { seed: setup.seed, delay_max, buffer_bytes: setup.buffer_bytes },
             move |flow, event| {
@@ -173,8 +171,6 @@ struct Recorder {
     /// Covers the order, the time and the size of everything that happens to a socket.
     digest: DefaultHasher,
     taps: BTreeMap<u16, Tap>,
-    /// For each request of the plan.
-    is_put: Vec<bool>,
 }
 
 /// Watches what a worker writes to one backend connection.
@@ -206,8 +202,6 @@ impl Recorder {
     fn observe_link(&mut self, now: Millis, link: Link, event: SocketEvent<'_>) {
         let tap = self.taps.entry(link.port).or_default();
         let mut record = |event| self.events.push((now, event));
-        // The `GET` that `misses` makes for a `PUT` changes nothing.
-        let is_copy = |(id, method): &(usize, Option<_>)| method.is_some() || !self.is_put[*id];
         match event {
             SocketEvent::Dialed => record(Event::Dialed(link)),
             SocketEvent::Connected => record(Event::Connected(link)),
@@ -217,13 +211,12 @@ impl Recorder {
                 if !std::mem::take(&mut tap.is_full) {
                     tap.queued_at = now;
                 }
-                for (id, method) in tap.written.scan(bytes).into_iter().filter(is_copy) {
-                    let is_delete = method == Some("DELETE");
-                    record(Event::Sent { id, link, is_delete, queued_at: tap.queued_at });
+                for id in tap.written.scan(bytes) {
+                    record(Event::Sent { id, link, queued_at: tap.queued_at });
                 }
             }
             SocketEvent::Retransmitted(bytes) => {
-                for (id, _) in tap.retransmitted.scan(bytes).into_iter().filter(is_copy) {
+                for id in tap.retransmitted.scan(bytes) {
                     record(Event::Retransmitted { id, link });
                 }
             }

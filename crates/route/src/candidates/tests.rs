@@ -99,7 +99,6 @@ impl Pool {
             health,
             preferred,
             interim: None,
-            stand_in: None,
             reach,
             is_primary_only: false,
             loads: self,
@@ -161,15 +160,15 @@ fn pools() -> impl Strategy<Value = Pool> {
         .prop_map(|(servers, replicas)| Pool::new(servers, replicas))
 }
 
-/// A request of each combination of cookie, `busy`, `retry_on`, method and `misses`.
+/// A request of each combination of cookie, `busy`, `retry_on`, reach and idempotence.
 fn requests(partition: Partition, server: NodeIndex, retries_max: u32) -> impl Iterator<Item = Request> {
-    (0..36).map(move |number: usize| Request {
+    (0..24).map(move |number: usize| Request {
         partition,
-        reach: [Reach::AllServers, Reach::Owners, Reach::OnlyOwners][number % 3],
-        preferred: [None, Some(true), Some(false)][number / 3 % 3]
+        reach: [Reach::AllServers, Reach::Owners][number % 2],
+        preferred: [None, Some(true), Some(false)][number / 2 % 3]
             .map(|has_session| Preferred { node: server, has_session }),
-        is_idempotent: number / 9 % 2 == 1,
-        has_retry_on: number / 18 == 1,
+        is_idempotent: number / 6 % 2 == 1,
+        has_retry_on: number / 12 == 1,
         retries_max,
     })
 }
@@ -200,7 +199,7 @@ fn assert_sound(request: &Request, own: &Pool, backup: Option<&Pool>) {
     let are_owners_dead = owners.as_slice().iter().all(|owner| own.server(*owner).fails_checks);
     let strangers_max = match request.reach {
         Reach::AllServers => usize::MAX,
-        reach => usize::from(reach == Reach::Owners && are_owners_dead),
+        Reach::Owners => usize::from(are_owners_dead),
     };
     assert!(strangers.len() <= strangers_max, "a write leaves its owners: {context}");
 
@@ -215,11 +214,8 @@ fn assert_sound(request: &Request, own: &Pool, backup: Option<&Pool>) {
     }
     let all_do = |pool: &Pool, behaviour| pool.servers.iter().all(|server| server.behaviour == behaviour);
     let is_served = made.last().is_some_and(|last| last.2 == Behaviour::Serves);
-    if request.reach != Reach::OnlyOwners {
-        let is_hidden =
-            all_do(own, Behaviour::Serves) && backup.is_none_or(|it| all_do(it, Behaviour::Refuses));
-        assert!(!is_hidden || is_served, "a dead backup hides working servers: {context}");
-    }
+    let is_hidden = all_do(own, Behaviour::Serves) && backup.is_none_or(|it| all_do(it, Behaviour::Refuses));
+    assert!(!is_hidden || is_served, "a dead backup hides working servers: {context}");
     let is_well =
         |pool: &Pool| all_do(pool, Behaviour::Serves) && pool.servers.iter().any(|it| !it.fails_checks);
     if request.reach == Reach::AllServers

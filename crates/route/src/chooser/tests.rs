@@ -5,7 +5,7 @@ use ringway_topology::map::ClaimTable;
 use ringway_topology::{ClusterSettings, PartitionCount, StoreId, Weight};
 
 use super::AffinityCause::{Busy, Room, Spread, StickyCookie, StickyCookieOfSilentPage};
-use super::PoolKind::{Backends, BackendsWithValues, BackendsWithoutFailover, ClaimedNodes, DerivedNodes};
+use super::PoolKind::{Backends, BackendsWithoutFailover, ClaimedNodes, DerivedNodes};
 use super::*;
 
 const BACKENDS: usize = 4;
@@ -77,7 +77,7 @@ fn storage_node_gets_only_its_own_partitions_and_a_replica_only_any_reads() {
                 assert_eq!(node, owners_of(chooser)[0])
             }
             ClaimedNodes | DerivedNodes => assert!(owners_of(chooser).contains(&node)),
-            BackendsWithoutFailover | Backends | BackendsWithValues => {
+            BackendsWithoutFailover | Backends => {
                 assert!(chooser.health.admits(chooser.map, node))
             }
         }
@@ -101,9 +101,7 @@ fn without_failover_a_key_goes_to_its_primary_or_nowhere() {
 #[test]
 fn backend_that_has_failed_is_chosen_only_without_an_untried_candidate() {
     for_each_choice(|chooser| {
-        if matches!(chooser.kind, Backends | BackendsWithValues)
-            && chooser.has_candidate(LastAttempt::Untried)
-        {
+        if chooser.kind == Backends && chooser.has_candidate(LastAttempt::Untried) {
             assert_eq!(chooser.last_attempt(chooser.choose().node().unwrap()), LastAttempt::Untried);
         }
     });
@@ -135,8 +133,7 @@ fn ejected_backend_keeps_its_sessions_and_rooms_unless_it_hangs() {
 fn for_each_choice(check: impl Fn(&Chooser<'_, States>)) {
     for seed in 0..10_000 {
         let rng = &mut Rng::new(seed);
-        let kind =
-            one_of(rng, [BackendsWithoutFailover, Backends, BackendsWithValues, DerivedNodes, ClaimedNodes]);
+        let kind = one_of(rng, [BackendsWithoutFailover, Backends, DerivedNodes, ClaimedNodes]);
         let healths = [Health::Alive, Health::Alive, Health::Suspect, Health::Dead, Health::Left];
         let map = map(kind, std::array::from_fn(|_| one_of(rng, healths)));
         let open = std::array::from_fn(|_| rng.below(3) as u32);
@@ -151,7 +148,7 @@ fn for_each_choice(check: impl Fn(&Chooser<'_, States>)) {
         chooser.interim = sometimes(rng);
         chooser.affinity = sometimes(rng).map(|backend| Affinity { backend, cause });
         chooser.coin = rng.below(u64::MAX);
-        if matches!(kind, BackendsWithoutFailover | Backends | BackendsWithValues) {
+        if matches!(kind, BackendsWithoutFailover | Backends) {
             chooser.failed.backends = failed.as_slice();
         } else {
             chooser.failed.newer_owners = newer_primary.as_ref().map(std::slice::from_ref);

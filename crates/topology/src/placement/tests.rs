@@ -276,8 +276,7 @@ fn placement_digests_match_the_documented_values() {
     assert_eq!(Placement::whole(params, &Membership::default()).digest().to_string(), "0000000000000000");
 }
 
-/// After a join, a proxy asks the next owner for values that the new server does not have yet
-/// (`backends.misses`).
+/// With failover, a retry after a join thus reaches the backend that has had the key.
 #[test]
 fn old_primary_of_a_moved_partition_usually_becomes_its_second_owner() {
     for (count, replicas, percent_min) in [(2, 2, 100), (3, 2, 100), (9, 3, 90)] {

@@ -35,8 +35,6 @@ The rules are those of crates/config/src/read/failover.rs and crates/proxy/src/f
       {{- $state = eq (toString $pool.failover) "true" | ternary "on" "off" }}
     {{- else if $isImplied }}
       {{- $state = "on" }}
-    {{- else if hasKey $pool "misses" }}
-      {{- $state = "off" }}
     {{- else if pick $pool "file" "dns" "etcd" "consul" "zookeeper" "kubernetes" }}
       {{- $state = "required" }}
     {{- end }}

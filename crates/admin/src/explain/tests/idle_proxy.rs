@@ -44,9 +44,9 @@ async fn explain_names_the_backend_and_the_reason_of_an_idle_proxy() {
 
 /// Changes one pool a few times, and compares after each change. Returns the reasons that have occurred.
 async fn compare(seed: u64) -> Vec<String> {
-    use PoolKind::{Backends, BackendsWithValues, ClaimedNodes, DerivedNodes};
+    use PoolKind::{Backends, ClaimedNodes, DerivedNodes};
     let rng = &mut Rng::new(seed);
-    let kind = [Backends, Backends, BackendsWithValues, DerivedNodes, ClaimedNodes][rng.index(5)];
+    let kind = [Backends, Backends, DerivedNodes, ClaimedNodes][rng.index(4)];
     let is_sticky = rng.below(3) == 0;
     let mut settings =
         ClusterSettings::new("test".parse().unwrap(), PartitionCount::new(PARTITIONS).unwrap());
@@ -132,10 +132,7 @@ fn options(kind: PoolKind, is_sticky: bool, source: &PoolSource) -> RoutingOptio
     if is_sticky {
         options.routes[0].key = KeySource::Sticky(StickyCookie::new(COOKIE));
     }
-    if kind == PoolKind::BackendsWithValues {
-        options.ask_former_owner = Some(Duration::from_secs(1));
-    }
-    if matches!(kind, PoolKind::Backends | PoolKind::BackendsWithValues) {
+    if kind == PoolKind::Backends {
         options.pools.insert(POOL.to_owned(), PoolOptions::new(source.clone(), &options));
         let policy = RoutePolicy { pool: Some(POOL.to_owned()), ..RoutePolicy::default() };
         options.policies.insert(ROUTE.to_owned(), policy);

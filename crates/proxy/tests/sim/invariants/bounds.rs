@@ -5,7 +5,7 @@ use super::Exception::StaleConnection;
 use super::Invariant::Bounds;
 use crate::faults::{Change, FaultKind, Listing};
 use crate::history::{Event, Head, NEVER, Outcome, Record, Sending, SocketLife};
-use crate::plan::{LOSS_DELAY, Protocol, Request, Routing};
+use crate::plan::{LOSS_DELAY, Protocol, Request};
 
 /// Maximum number of dials that a worker has to one backend.
 const DIALS_MAX: usize = 16;
@@ -29,13 +29,6 @@ impl Checker<'_> {
         let mut sends_max =
             pools * (1 + setup.retries) + usize::from(may_be_unprocessed) * UNPROCESSED_RESENDS_MAX;
         sends_max += usize::from(self.may_undo_spread(record));
-        if setup.routing == Routing::Misses {
-            let new_lists =
-                history.list_changes().filter(|at| *at >= record.began && *at <= record.responded).count();
-            // A write is repeated after each new list, and at the owner after a substitute.
-            sends_max =
-                (sends_max + new_lists + usize::from(record.request.is_write())) * (setup.backends + 1);
-        }
         if record.sends.len() > sends_max {
             let has_closed = |pair: &[Sending]| history.sockets[&pair[0].link.port].dropped <= pair[1].at;
             let closed = record.sends.windows(2).filter(|pair| has_closed(pair)).count();

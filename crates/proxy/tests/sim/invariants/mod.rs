@@ -47,16 +47,9 @@ pub(crate) enum Exception {
     InterruptedRead,
     CloseBehindUnreadBody,
     SharedConnection,
-    DeleteOfMisses,
-    FailingFormerOwner,
-    UnfinishedWrite,
-    MissedList,
-    CrossedDelete,
-    UnrepeatablePut,
     ConnectionLimit,
     QueuedRequest,
     StaleConnection,
-    UnannouncedEvents,
 }
 
 #[derive(Default)]

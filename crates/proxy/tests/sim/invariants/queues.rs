@@ -11,10 +11,8 @@ use crate::history::{Head, Record};
 use crate::plan::{BackendId, KEYS, Millis, Operation, Routing};
 
 impl Checker<'_> {
-    /// The further requests of `misses` take no place, and look like the client's own.
     pub(super) fn check_queue_limit(&mut self, record: &Record) {
-        let queue = self.setup.queue.filter(|_| self.setup.routing != Routing::Misses);
-        let Some((queue, (backend, time))) = queue.zip(self.surely_open(record)) else { return };
+        let Some((queue, (backend, time))) = self.setup.queue.zip(self.surely_open(record)) else { return };
         let others = self.rivals(record).filter_map(|other| self.surely_open(other));
         let open = others.filter(|(at, other)| *at == backend && other.contains(&time.start)).count();
         if open >= queue.open_max as usize {

@@ -1,9 +1,7 @@
 //! Invariants 1 to 4 hold for each request, whatever the faults.
 
 use super::Checker;
-use super::Exception::{
-    CloseBehindUnreadBody, DeleteOfMisses, InterruptedRead, SharedConnection, UploadInProgress,
-};
+use super::Exception::{CloseBehindUnreadBody, InterruptedRead, SharedConnection, UploadInProgress};
 use super::Invariant::{AtMostOnce, End, Integrity, NoLateSend};
 use crate::history::{Event, Head, Hold, NEVER, Outcome, Record, Sending};
 use crate::plan::{Conduct, HOLD_TIME, LOSS_DELAY, Millis, Operation, Protocol, Routing, SMALL_BYTES};
@@ -85,10 +83,6 @@ impl Checker<'_> {
                         request.protocol == Protocol::Http1 && send.at <= record.close_arrived,
                     ),
                     (SharedConnection, send.queued_at <= closed),
-                    (
-                        DeleteOfMisses,
-                        self.setup.routing == Routing::Misses && send.is_delete && may_be_waiting,
-                    ),
                 ];
                 let text = format!("is sent at {}, and its client has closed at {closed}", send.at);
                 self.blame(NoLateSend, record, &text, &exceptions);

@@ -3,18 +3,14 @@
 use ringway_proxy::Reason;
 
 use super::Checker;
-use super::Exception::{ConnectionLimit, QueuedRequest, UnannouncedEvents, UnrepeatablePut};
+use super::Exception::{ConnectionLimit, QueuedRequest};
 use super::Invariant::{Isolation, Recovery};
 use crate::faults::{Change, Fault, FaultKind, Listing};
 use crate::history::{Head, NEVER, Outcome, Record};
-use crate::plan::{
-    BackendId, CONNECT_TIMEOUT, Conduct, HOLD_TIME, LOSS_DELAY, Millis, Protocol, REPLAY_BYTES, Routing,
-};
+use crate::plan::{BackendId, CONNECT_TIMEOUT, Conduct, HOLD_TIME, Millis, Protocol, REPLAY_BYTES, Routing};
 
 /// An unsent request without another candidate waits for an outage that is younger than this.
 const YOUNG_OUTAGE: Millis = 2_000;
-/// With `misses`, a request waits this long for the former owners.
-pub(super) const FORMER_OWNER_WAIT: Millis = 2_000;
 /// A worker knows of a failed dial for at least this long.
 const FAILURE_MEMORY_MIN: Millis = 500;
 /// The proxy notices the orderly close of a client within this time.
@@ -38,9 +34,7 @@ impl Checker<'_> {
         };
         let is_half_closed =
             record.request.conduct == Conduct::HalfCloses && record.request.protocol == Protocol::Http1;
-        let is_slow_sequence =
-            self.setup.routing == Routing::Misses && record.responded >= record.began + LOSS_DELAY;
-        let may_wait = is_slow_sequence || !faults.is_empty() || history.holds_of(record).next().is_some();
+        let may_wait = !faults.is_empty() || history.holds_of(record).next().is_some();
         let counts_as_gone =
             is_half_closed && (self.setup.aborts_on_close || (record.request.is_write() && may_wait));
         if delay.is_some_and(|delay| self.has_time(record, delay))
@@ -49,15 +43,8 @@ impl Checker<'_> {
         {
             let invariant = if record.request.is_calm { Recovery } else { Isolation };
             let text = format!("fails with {:?}, {:?}", record.head, record.outcome);
-            let is_unrepeatable = self.setup.routing == Routing::Misses
-                && record.head == Some(Head::Proxy(Reason::OutcomeUnknown))
-                && record.request.bytes > REPLAY_BYTES
-                && !record.applied.is_empty();
-            let exceptions = [
-                (UnrepeatablePut, is_unrepeatable),
-                (ConnectionLimit, self.is_crowded(record)),
-                (QueuedRequest, self.may_be_queued(record)),
-            ];
+            let exceptions =
+                [(ConnectionLimit, self.is_crowded(record)), (QueuedRequest, self.may_be_queued(record))];
             self.blame(invariant, record, &text, &exceptions);
         }
     }
@@ -126,8 +113,7 @@ impl Checker<'_> {
             .filter(|it| is_member(it) && (it.responded..=it.ended).contains(&record.ended));
         if let Some(other) = open.find(|other| other.served_by() != record.served_by()) {
             let text = format!("has another backend than stream {} of its room", other.id);
-            let is_unannounced = self.setup.routing == Routing::Misses && other.request.looks_like_get();
-            self.blame(Recovery, record, &text, &[(UnannouncedEvents, is_unannounced)]);
+            self.blame(Recovery, record, &text, &[]);
         }
     }
 
@@ -142,9 +128,6 @@ impl Checker<'_> {
             limit = limit.min(self.setup.head_timeout);
         } else if let Conduct::StopsReading(time) = request.conduct {
             client_time += time;
-        }
-        if self.setup.routing == Routing::Misses {
-            (limit, steps) = (limit.min(FORMER_OWNER_WAIT), self.setup.backends as u64 + 1);
         }
         // `total_timeout` also limits the wait of a gRPC call for its connection.
         steps * (request.work + history.slack) + client_time + history.held_time(record) + delay < limit
@@ -188,7 +171,7 @@ impl Checker<'_> {
         let (history, key) = (self.history, record.request.key);
         let last_move = history.holds.iter().rfind(|hold| hold.key == key && hold.ended < record.began);
         let home = match self.setup.routing {
-            Routing::Misses | Routing::Busy | Routing::Keyless | Routing::Store | Routing::Owner => {
+            Routing::Busy | Routing::Keyless | Routing::Store | Routing::Owner => {
                 return None;
             }
             Routing::Sticky => record.session.filter(|backend| *backend != self.setup.spare())?,
@@ -226,11 +209,6 @@ impl Checker<'_> {
                 is_held && self.neighbours(record).count() > self.setup.held_requests_max / 2
             }
             Some(Head::Proxy(Reason::NoLiveOwner)) => has_backend_down || has_list_changed(record.began),
-            // `misses` must repeat a write at its new owner.
-            Some(Head::Proxy(Reason::OutcomeUnknown)) => {
-                has_list_changed(record.began)
-                    && (request.bytes > REPLAY_BYTES || request.conduct == Conduct::HalfCloses)
-            }
             // A stream moves with its room.
             Some(head) if head.is_success() && request.is_stream() => {
                 let since = record.began.saturating_sub(ROOM_MOVE_TIME);
@@ -240,6 +218,14 @@ impl Checker<'_> {
             }
             _ => false,
         }
+    }
+
+    /// Whether a backend may have failed or been too slow, from `since` until the request's end.
+    fn may_miss_backend(&self, record: &Record, since: Millis) -> bool {
+        let mut records = self.history.records.iter();
+        self.history.faults_between(since, record.ended).next().is_some()
+            || records
+                .any(|other| other.began <= record.ended && since <= other.ended && !self.has_time(other, 0))
     }
 
     /// Whether the request may have met the limit of connections.
