@@ -27,7 +27,13 @@ fn grpc_example_shards_tenants_and_counts_statuses() {
 #[test]
 #[ignore = "needs Python"]
 fn own_store_example_finds_all_keys_after_a_join_and_a_drain() {
-    assert_prints("own-store", "blob-1 has handed all its keys over");
+    assert_prints("own-store", "blob-1 is empty");
+}
+
+#[test]
+#[ignore = "needs nginx and Python"]
+fn webdav_example_fails_no_request_in_a_join_and_a_drain() {
+    assert_prints("webdav", "Every file is right, and at exactly one store");
 }
 
 #[test]
