@@ -26,8 +26,7 @@ fn store_that_does_not_fit_its_pool_is_refused_with_the_next_step() {
         ("", 5, "only a founder may bring values"),
         ("--founders s1,s2,s3", 5, "only a founder may bring values"),
         ("--pool other --founders s3", 5, "lists no name that begins with a dot"),
-        ("--key /{id}/**", 5, "the key of the pool `blobs` is /{key...}"),
-        ("--store false", 1, "its command has ended with"),
+        ("--key /{id}/**", 5, "the pool has the key /{key...} (WebDAV without dot names)"),
         ("--store s3", 2, "needs --credentials"),
         ("--credentials two-lines", 2, "must have one line"),
         ("--evict-after 1m", 2, "cannot be used with"),
@@ -36,6 +35,7 @@ fn store_that_does_not_fit_its_pool_is_refused_with_the_next_step() {
         assert_has(&log, cause);
         assert_eq!(code, expected_code, "{options}");
     }
+    assert_has(&outcome(&group, listed_by_find(&group, 3, "")).1, "this store has /{key...} (a command)");
     let mut shared = webdav(&group, 4, &format!("--serve {}", stores[0].port));
     shared.command.clear();
     assert_has(&outcome(&group, shared).1, "is s1 of the pool `blobs`");
@@ -116,7 +116,7 @@ fn target_that_refuses_or_alters_copies_pauses_the_move_and_nothing_is_deleted()
         let (_stores, proxy) = founded(&group, 1, "", BY_PATH);
         let paths = numbered(20);
         fill(&proxy, &paths);
-        let mut second = listed_by_find(&group, 2, "");
+        let mut second = webdav(&group, 2, "");
         configure(&group, 2, "root data;", &format!("root data; {directives}"));
         second.start(&group);
         assert_has(&proxy.wait_for_status(cause), "a move of s1 waits");

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 use crate::directory::Directory;
 use crate::driver::{Driver, own_record};
 use crate::founding;
-use crate::identity::{Evidence, Identity, Marker, identify};
+use crate::identity::{Evidence, Identity, Marker, check_terms, identify};
 use crate::options::CompanionOptions;
 use crate::requests::{Dialect, PathRules};
 use crate::routers::{PATIENCE, WorkerRouters};
@@ -32,7 +32,7 @@ const WORKERS_MAX: usize = 4;
 /// A store that takes connections may need this long to take requests.
 const STORE_START_TIME: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Pause between two log lines about the wait for the pool's claims.
+/// Pause between two log lines about a wait for the store, or for the pool's claims.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Why a companion did not start. The text has the next step.
@@ -66,7 +66,8 @@ pub struct StoreCompanion {
 struct Beginning {
     me: StoreId,
     start: Start,
-    founding: Option<Founding>,
+    /// The founding and the terms in its ledger.
+    stored: Option<(Founding, String)>,
 }
 
 impl StoreCompanion {
@@ -78,9 +79,13 @@ impl StoreCompanion {
     pub async fn start(options: CompanionOptions, member: &Member) -> Result<Self, StartError> {
         let store = options.store(options.authorization.clone());
         let directory = Directory::open(&options.directory)?;
-        let Beginning { me, start, founding } = begin(&options, &store, &directory, &member.view()).await?;
+        let view = member.view();
+        let Beginning { me, start, stored } = begin(&options, &store, &directory, &view).await?;
+        let (founding, stored_terms) = stored.unzip();
         let dialect = Dialect::of(&options.kind, store.hides_dot_names().await?);
         let rules = PathRules::new(dialect, options.key.clone());
+        let pool = StorePool::named(view.servers.as_deref().unwrap_or_default(), &options.pool);
+        check_terms(&rules.terms(), stored_terms.as_deref(), &pool).map_err(StartError::Refused)?;
         let times = moves::Options { cleanup_delay: options.delete_after, ..moves::Options::default() };
         let mover = StoreMover::new(Duration::ZERO, me, start, times, random()? as u64);
         let (shared, events) =
@@ -152,6 +157,8 @@ impl StoreCompanion {
             let view = self.member.view();
             let pool = StorePool::named(view.servers.as_deref().unwrap_or_default(), &options.pool);
             if shared.founding.get().is_some() {
+                // The pool may have been founded since the start.
+                check_terms(&shared.rules.terms(), None, &pool).map_err(StartError::Refused)?;
                 let is_announced =
                     pool.member(&options.name).is_some_and(|own| own.record.store == shared.me);
                 if is_announced || shared.state().mover.census().owned > 0 {
@@ -213,9 +220,9 @@ async fn begin(
     if let Identity::Known(me) = identity {
         if let Some(file) = ledger.filter(|file| file.store == me) {
             let start = if was_clean { Start::Clean(file.ledger) } else { Start::AfterCrash(file.ledger) };
-            return Ok(Beginning { me, start, founding: Some(file.founding) });
+            return Ok(Beginning { me, start, stored: Some((file.founding, file.terms)) });
         }
-        return Ok(Beginning { me, start: Start::LostDirectory, founding: None });
+        return Ok(Beginning { me, start: Start::LostDirectory, stored: None });
     }
     if identity == Identity::Gone {
         let rules = PathRules::new(Dialect::of(&options.kind, false), options.key.clone());
@@ -225,7 +232,7 @@ async fn begin(
     directory.remove_ledger()?;
     let marker = Marker::new(me, options).to_string();
     patiently(|| store.write_marker(&marker)).await?;
-    Ok(Beginning { me, start: Start::Clean(Ledger::default()), founding: None })
+    Ok(Beginning { me, start: Start::Clean(Ledger::default()), stored: None })
 }
 
 /// Repeats a request while the store may still be starting.
@@ -234,6 +241,7 @@ where
     F: Future<Output = Result<T, StoreError>>,
 {
     let deadline = Instant::now() + STORE_START_TIME;
+    let mut warn_at = Instant::now() + WARNING_INTERVAL;
     loop {
         let result = request().await;
         let may_pass = match &result {
@@ -243,6 +251,12 @@ where
         };
         if !may_pass || Instant::now() >= deadline {
             return result;
+        }
+        if let Err(error) = result
+            && Instant::now() >= warn_at
+        {
+            warn_at += WARNING_INTERVAL;
+            tracing::warn!(%error, "the store is not ready");
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -196,7 +196,7 @@ impl Driver {
 
     fn save_ledger(&mut self, ledger: Ledger) {
         let founding = *self.shared.founding.get().expect("a ledger has claims, and claims have a founding");
-        let file = LedgerFile { store: self.shared.me, founding, terms: self.shared.options.terms(), ledger };
+        let file = LedgerFile { store: self.shared.me, founding, terms: self.shared.rules.terms(), ledger };
         self.save(Arc::new(file), Duration::ZERO);
     }
 
@@ -352,7 +352,7 @@ pub(crate) fn own_record(shared: &Shared, has_claims: bool) -> StoreRecord {
     StoreRecord {
         name: shared.options.name.clone(),
         store: shared.me,
-        key: shared.options.terms(),
+        terms: shared.rules.terms(),
         token: shared.token,
         founding: if has_claims { shared.founding.get().copied() } else { None },
     }

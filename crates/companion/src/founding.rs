@@ -35,7 +35,7 @@ pub(crate) async fn found(shared: &Shared, views: watch::Receiver<Arc<ClusterVie
         if pool.founding().is_some() {
             continue;
         }
-        if let Err(problem) = pool.check_founders(&options.founders, &options.terms()) {
+        if let Err(problem) = pool.check_founders(&options.founders, &shared.rules.terms()) {
             shared.state().survey.problem = Some(problem);
             continue;
         }

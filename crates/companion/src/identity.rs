@@ -54,7 +54,7 @@ impl fmt::Display for Marker {
     }
 }
 
-/// *Errors*: the store is not the one that the pool expects under this name, or has another key. The text has the next step.
+/// *Errors*: the store is not the one that the pool expects under this name. The text has the next step.
 pub(crate) fn identify(options: &CompanionOptions, evidence: &Evidence<'_>) -> Result<Identity, String> {
     let CompanionOptions { name, pool, store_address, .. } = options;
     let is_gone = |store: &StoreId| evidence.gone.contains(store);
@@ -82,19 +82,23 @@ pub(crate) fn identify(options: &CompanionOptions, evidence: &Evidence<'_>) -> R
              back, or give its values up with `ringway evict {name} --pool {pool}`"
         ));
     }
-    let founded = evidence.pool.members.iter().filter(|member| member.record.founding.is_some());
-    let mut terms = founded.map(|member| &member.record.key).chain(ledger.map(|ledger| &ledger.terms));
-    if let Some(other) = terms.find(|terms| **terms != options.terms()) {
-        return Err(format!(
-            "the key of the pool `{pool}` is {other}, and never changes; correct --key or --store, which say {}",
-            options.terms()
-        ));
-    }
     Ok(match found {
         None => Identity::New,
         Some(store) if is_gone(&store) => Identity::Gone,
         Some(store) => Identity::Known(store),
     })
+}
+
+/// `stored`: the terms in the ledger. *Errors*: the pool was founded with other terms than `own`.
+pub(crate) fn check_terms(own: &str, stored: Option<&str>, pool: &StorePool<'_>) -> Result<(), String> {
+    let founded = pool.members.iter().filter(|member| member.record.founding.is_some());
+    let mut known = founded.map(|member| member.record.terms.as_str()).chain(stored);
+    match known.find(|terms| *terms != own) {
+        None => Ok(()),
+        Some(terms) => Err(format!(
+            "the pool has the key {terms}, which never changes, and this store has {own}; correct --key or --store"
+        )),
+    }
 }
 
 #[cfg(test)]
@@ -108,8 +112,8 @@ mod tests {
     use super::*;
     use crate::KeyRule;
 
-    /// The result for a marker of `(id, name)`, a ledger of `(id, key)`, and the gone store 9.
-    fn identity(marker: Option<(u128, &str)>, ledger: Option<(u128, &str)>) -> Result<Identity, String> {
+    /// The result for a marker of `(id, name)`, the id in a ledger, and the gone store 9.
+    fn identity(marker: Option<(u128, &str)>, ledger: Option<u128>) -> Result<Identity, String> {
         let options = CompanionOptions {
             name: "a".parse().unwrap(),
             pool: "blobs".parse().unwrap(),
@@ -124,10 +128,10 @@ mod tests {
             directory: "state".into(),
         };
         let marker = marker.map(|(id, name)| format!("ringway-store {} blobs {name}\n", StoreId(id)));
-        let ledger = ledger.map(|(id, terms)| LedgerFile {
+        let ledger = ledger.map(|id| LedgerFile {
             store: StoreId(id),
             founding: Founding(1),
-            terms: terms.to_owned(),
+            terms: String::new(),
             ledger: Ledger::default(),
         });
         let evidence = Evidence {
@@ -140,20 +144,18 @@ mod tests {
     }
 
     #[test]
-    fn store_is_accepted_only_with_the_marker_and_the_key_of_its_ledger() {
-        const KEY: &str = "/{key...}";
+    fn store_is_accepted_only_with_the_marker_of_its_ledger() {
         assert_eq!(identity(None, None), Ok(Identity::New));
-        assert_eq!(identity(None, Some((9, KEY))), Ok(Identity::New));
-        assert_eq!(identity(Some((9, "b")), Some((9, KEY))), Ok(Identity::Gone));
-        assert_eq!(identity(Some((1, "a")), Some((1, KEY))), Ok(Identity::Known(StoreId(1))));
+        assert_eq!(identity(None, Some(9)), Ok(Identity::New));
+        assert_eq!(identity(Some((9, "b")), Some(9)), Ok(Identity::Gone));
+        assert_eq!(identity(Some((1, "a")), Some(1)), Ok(Identity::Known(StoreId(1))));
         assert_eq!(identity(Some((1, "a")), None), Ok(Identity::Known(StoreId(1))));
         for (marker, ledger, cause) in [
-            (None, Some((1, KEY)), "is not the one"),
-            (Some((2, "a")), Some((1, KEY)), "is not the one"),
-            (Some((9, "a")), Some((1, KEY)), "is not the one"),
+            (None, Some(1), "is not the one"),
+            (Some((2, "a")), Some(1), "is not the one"),
+            (Some((9, "a")), Some(1), "is not the one"),
             (Some((1, "b")), None, "is b of the pool"),
             (Some((1, "a b")), None, "is damaged"),
-            (Some((1, "a")), Some((1, "the bucket")), "never changes"),
         ] {
             let result = identity(marker, ledger);
             assert!(

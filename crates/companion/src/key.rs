@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 /// A template must fit into a record of gossip.
-const PREFIX_BYTES_MAX: usize = 200;
+const PREFIX_BYTES_MAX: usize = 160;
 
 /// Where paths have their key: `/PREFIX/{name...}` or `/PREFIX/{name}/**`. A path without the prefix is its own key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,7 +75,7 @@ impl FromStr for KeyRule {
             return Err(FORMS);
         }
         if prefix.len() > PREFIX_BYTES_MAX {
-            return Err("write at most 200 bytes before the key");
+            return Err("write at most 160 bytes before the key");
         }
         Ok(Self { prefix: prefix.to_owned(), is_segment })
     }

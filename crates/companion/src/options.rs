@@ -60,12 +60,4 @@ impl CompanionOptions {
             directory: self.directory.clone(),
         })
     }
-
-    /// What all stores of a pool must agree on.
-    pub(crate) fn terms(&self) -> String {
-        match self.kind {
-            StoreKind::S3(_) => "the bucket".to_owned(),
-            StoreKind::WebDav | StoreKind::Command(_) => self.key.to_string(),
-        }
-    }
 }

@@ -106,6 +106,19 @@ impl PathRules {
         Self { dialect, key, hasher: KeyHasher::new(&ringway_control::stores::settings()) }
     }
 
+    /// What all stores of a pool must agree on. A store must be able to list every path that another one takes.
+    ///
+    /// *Invariant*: ledgers have this text, so it never changes.
+    pub(crate) fn terms(&self) -> String {
+        let kind = match self.dialect {
+            Dialect::WebDav { hides_dot_names: true } => "WebDAV without dot names",
+            Dialect::WebDav { hides_dot_names: false } => "WebDAV",
+            Dialect::S3 => "S3",
+            Dialect::Plain => "a command",
+        };
+        format!("{} ({kind})", self.key)
+    }
+
     /// The key of a decoded path, with its partition.
     pub(crate) fn locate<'p>(&self, path: &'p [u8]) -> Option<(Partition, PathKey<'p>)> {
         let key = self.key.key_of(path)?;

@@ -91,6 +91,13 @@ impl<'a> PoolMember<'a> {
         Some(Self { server, record: &store.record, report: &store.report })
     }
 
+    /// Whether the store was drained and empty, and its companion has vanished without a word.
+    #[must_use]
+    pub fn is_switched_off(&self) -> bool {
+        let has_values = self.report.partitions > 0 || self.report.partitions_to_clean > 0;
+        self.server.phase() == OrderPhase::Leaving && !self.server.has_companion() && !has_values
+    }
+
     /// Whether other companions can send requests to this one's address.
     #[must_use]
     pub fn is_reachable(&self) -> bool {
@@ -162,19 +169,21 @@ impl<'a> StorePool<'a> {
     #[must_use]
     pub fn is_settled(&self) -> bool {
         let placement = self.placement();
-        let is_idle = |report: &StoreReport| {
-            report.placement == placement && report.partitions_to_move == 0 && report.partitions_to_clean == 0
+        let is_idle = |member: &PoolMember<'_>| {
+            let StoreReport { partitions_to_move, partitions_to_clean, .. } = *member.report;
+            let is_current = member.report.placement == placement;
+            member.is_switched_off() || (is_current && partitions_to_move == 0 && partitions_to_clean == 0)
         };
         let owned: u64 = self.members.iter().map(|member| member.report.partitions).sum();
-        owned == u64::from(PARTITIONS_DEFAULT) && self.members.iter().all(|member| is_idle(member.report))
+        owned == u64::from(PARTITIONS_DEFAULT) && self.members.iter().all(is_idle)
     }
 
-    /// Checks that the pool consists of exactly these founders, and that they agree on the key. Then [`Self::desired`] has
+    /// Checks that the pool consists of exactly these founders, and that they agree on the terms. Then [`Self::desired`] has
     /// the first owners, which are those of the proxies' map.
     ///
     /// # Errors
     /// What the founding waits for.
-    pub fn check_founders(&self, founders: &BTreeSet<NodeId>, key: &str) -> Result<(), String> {
+    pub fn check_founders(&self, founders: &BTreeSet<NodeId>, terms: &str) -> Result<(), String> {
         let is_present = |name: &&NodeId| self.member(name).is_some_and(PoolMember::is_reachable);
         if let Some(name) = founders.iter().find(|name| !is_present(name)) {
             return Err(format!("the pool waits for its founder {name}; start that one with --store"));
@@ -183,9 +192,11 @@ impl<'a> StorePool<'a> {
         if let Some(name) = names.find(|name| !founders.contains(name)) {
             return Err(format!("the pool has the backend {name}; add it to --founders, or evict it"));
         }
-        if let Some(other) = self.members.iter().find(|member| member.record.key != key) {
-            let StoreRecord { name, key: other_key, .. } = other.record;
-            return Err(format!("{name} has the key {other_key}, and this store has {key}; use one --key"));
+        if let Some(other) = self.members.iter().find(|member| member.record.terms != terms) {
+            let StoreRecord { name, terms: other_terms, .. } = other.record;
+            return Err(format!(
+                "{name} has the key {other_terms}, and this store has {terms}; use one --key and one kind of --store"
+            ));
         }
         if self.active().next().is_none() {
             return Err("all founders are drained; run `ringway activate` for one".to_owned());

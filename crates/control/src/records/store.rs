@@ -26,8 +26,8 @@ pub struct StoreRecord {
     pub name: NodeId,
     /// The id in the store's marker. [`Self::WITHDRAWN`]: the name is that of an ordinary backend again.
     pub store: StoreId,
-    /// Where paths have their key. All stores of a pool agree on it.
-    pub key: String,
+    /// The key and the kind of the store, as a text. All stores of a pool agree on it.
+    pub terms: String,
     /// The secret that messages to this process need. Only members of the group learn it.
     pub token: u128,
     /// The founding that the companion's claims come from. `None` while it knows no claims.
@@ -92,7 +92,7 @@ impl Record for StoreRecord {
     fn put(&self, out: &mut Vec<u8>) {
         put_text(out, self.name.as_str());
         out.extend(self.store.0.to_be_bytes());
-        put_text(out, &self.key);
+        put_text(out, &self.terms);
         out.extend(self.token.to_be_bytes());
         // 0 stands for none.
         out.extend(self.founding.map_or(0, |founding| founding.0).to_be_bytes());
@@ -102,7 +102,7 @@ impl Record for StoreRecord {
         Ok(Self {
             name: reader.node()?,
             store: reader.store()?,
-            key: reader.printable_text("key", u8::MAX.into())?.to_owned(),
+            terms: reader.printable_text("terms", u8::MAX.into())?.to_owned(),
             token: u128::from_be_bytes(reader.array()?),
             founding: match u128::from_be_bytes(reader.array()?) {
                 0 => None,

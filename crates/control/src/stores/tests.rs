@@ -15,7 +15,7 @@ fn server(number: usize, text: &str) -> AnnouncedServer {
     let record = StoreRecord {
         name: name.clone(),
         store: StoreId(number as u128 + 1),
-        key: if has("other-key") { "/{key}/**" } else { KEY }.to_owned(),
+        terms: if has("other-key") { "/{key}/**" } else { KEY }.to_owned(),
         token: 7,
         founding: has("founded").then_some(Founding(1)).or(has("refounded").then_some(Founding(2))),
     };
@@ -118,6 +118,10 @@ fn pool_is_settled_only_by_current_reports_that_cover_all_partitions() {
     *report(&mut settled, 0) = StoreReport { placement, partitions: 16_384, ..StoreReport::default() };
     report(&mut settled, 1).placement = placement;
     assert!(StorePool::of(&settled).is_settled());
+    let mut switched_off = settled.clone();
+    switched_off[1].companion = Some(State::Dead);
+    report(&mut switched_off, 1).placement ^= 2;
+    assert!(StorePool::of(&switched_off).is_settled());
     let changes: [fn(&mut [AnnouncedServer]); 4] = [
         |all| report(all, 0).partitions -= 1,
         |all| report(all, 0).partitions_to_move = 1,
