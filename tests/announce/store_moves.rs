@@ -8,7 +8,7 @@ use super::store::{
     BY_PATH, assert_served, data, fill, founded, listed_by_find, numbered, places, settle, url, webdav,
 };
 use super::{Companion, Group, Proxy, assert_has, words};
-use crate::support::{Client, Process, eventually, ringway};
+use crate::support::{Client, Process, encode, eventually, ringway};
 
 /// Starts an audited load with keys of its own.
 fn audit(group: &Group, proxy: &Proxy) -> Process {
@@ -28,9 +28,9 @@ fn audit(group: &Group, proxy: &Proxy) -> Process {
 fn assert_only_at_owners(group: &Group, proxy: &Proxy, paths: &[String]) {
     let places = places(group);
     let explain = format!("{}/v1/explain", proxy.admin);
-    let owners = Client::new()
-        .send("POST", &explain, &[("Content-Type", "text/plain")], paths.join("\n").as_bytes())
-        .json();
+    let keys = Vec::from_iter(paths.iter().map(|path| encode(path))).join("\n");
+    let owners =
+        Client::new().send("POST", &explain, &[("Content-Type", "text/plain")], keys.as_bytes()).json();
     for (at, path) in paths.iter().enumerate() {
         let stores = Vec::from_iter(places[path].iter().map(|number| format!("s{number}")));
         assert_eq!(stores, [owners[at]["owners"][0]["id"].as_str().unwrap()], "{path}");

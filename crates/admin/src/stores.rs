@@ -96,10 +96,10 @@ pub(crate) fn findings(cluster: &ClusterView) -> Vec<Finding> {
     }
     if let Some(member) = pool.members.iter().find(|member| is_running(member) && member.report.is_misrouted)
     {
-        let StoreRecord { name, key, .. } = member.record;
+        let StoreRecord { name, terms, .. } = member.record;
         let fault = format!("{name} forwards many requests to other stores, which costs them a second hop");
         let remedy = format!(
-            "give the route of every proxy the pool's key, {key}, and leave the placement at its defaults"
+            "give the route of every proxy the pool's key, {terms}, and leave the placement at its defaults"
         );
         findings.push(Finding::warning(Code::Misrouted, Subject::Pool, fault, remedy));
     }
@@ -110,6 +110,15 @@ fn of_store(store: &StoreView, member: &PoolMember<'_>, view: &StoresView) -> Op
     let StoreView { name, problem, .. } = store;
     let subject = Subject::Backend(name.clone());
     let restart = format!("start its companion; `ringway evict {name}` gives it up, with its values");
+    if member.is_switched_off() {
+        let remedy = format!("`ringway evict {name}` takes it out of the pool");
+        return Some(Finding::warning(
+            Code::Drained,
+            subject,
+            format!("{name} is drained and switched off"),
+            remedy,
+        ));
+    }
     if !is_running(member) {
         // The health checks of a listed store say that it is down.
         if !member.server.is_listed() && store.partitions > 0 {
@@ -121,6 +130,11 @@ fn of_store(store: &StoreView, member: &PoolMember<'_>, view: &StoresView) -> Op
         });
     }
     if !member.report.is_serving {
+        // A summary shows one of several such findings, which must be one with a cause.
+        let names_cause = |other: &StoreView| other.state == "waiting" && other.problem.is_some();
+        if problem.is_none() && view.stores.iter().any(names_cause) {
+            return None;
+        }
         let cause = problem.as_deref().unwrap_or("it waits for the other stores");
         let remedy = "requests for its keys get 503 until the cause is mended; no value is deleted";
         return Some(Finding::problem(
