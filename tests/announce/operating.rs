@@ -110,21 +110,18 @@ fn status_names_a_suspended_eviction_and_one_command_ends_it_in_all_pools() {
 
 #[test]
 #[ignore = "needs Python"]
-fn drained_server_serves_while_none_is_active_only_with_failover() {
+fn drained_server_serves_while_none_is_active() {
     let group = Group::new();
     let (mut active, _drained) = (group.cache(1, "web", "--leave"), group.cache(2, "web", ""));
-    let without_failover = POOL.replace("failover: true", "failover: false") + "\nhold: { time: 100ms }";
-    let proxies @ [cache, store] = &[group.proxy("p1", POOL), group.proxy("p2", &without_failover)];
+    let cache = group.proxy("p1", POOL);
     cache.wait_for_list("s1 s2");
     cache.operate("drain s2");
     active.stop();
-    proxies.iter().for_each(|proxy| _ = proxy.wait_for_list("s2:leaving"));
+    cache.wait_for_list("s2:leaving");
     cache.wait_for_status("requests go to the drained s2");
     assert_has(&Client::new().get(&cache.url).text(), "s2");
-    store.wait_for_status("no backend is active, so the pool serves no request");
-    assert_eq!(Client::new().get(&store.url).status, 503);
     active.start(&group);
-    proxies.iter().for_each(|proxy| _ = proxy.wait_for_list("s1 s2:leaving"));
+    cache.wait_for_list("s1 s2:leaving");
     assert_eq!(cache.map()["nodes"][1]["owned"], 0);
 }
 

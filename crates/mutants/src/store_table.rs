@@ -8,7 +8,7 @@ mutants! {
 
     /// The target takes partitions in which its store has values.
     PrepareIgnoresStrayValues {
-        "arrival.rs": "= page.paths.into_iter().next() {" => "= page.paths.into_iter().next().filter(|_| !{on}) {",
+        "arrival.rs": "= page.paths.into_iter().next() {" => "= page.paths.into_iter().next() && !{on} {",
     }
 
     /// The target forgets the copies of an aborted move.
@@ -58,7 +58,7 @@ mutants! {
     /// A noted key is listed only in the store, so its deleted paths stay at the target.
     CatchUpSkipsJournal {
         "departure/copier.rs": "let journal = Some(self.route.move_id);"
-            => "let journal = Some(self.route.move_id).filter(|_| !{on});",
+            => "let journal = if {on} { None } else { Some(self.route.move_id) };",
     }
 
     /// The source serves a held range.
@@ -104,7 +104,7 @@ mutants! {
 
     /// The source deletes all that it finds in a partition.
     CleanupListsStore {
-        "cleanup.rs": "journal = Some(move_id);" => "journal = Some(move_id).filter(|_| !{on});",
+        "cleanup.rs": "journal = Some(move_id);" => "journal = if {on} { None } else { Some(move_id) };",
     }
 
     /// The source deletes although the target has lost its marker.
@@ -130,7 +130,7 @@ mutants! {
 
     /// A member does not name the partitions that it has given to the lost directory.
     RecoveryOmitsGivenClaims {
-        "mover.rs": "known.chain(given)" => "known.chain(given.into_iter().filter(|_| !{on}))",
+        "mover.rs": "known.chain(given)" => "known.chain(given.into_iter().take(if {on} { 0 } else { usize::MAX }))",
     }
 
     /// A member responds to an heir while it is asking, too.
