@@ -76,6 +76,9 @@ fn join_weight_and_drain_move_the_values_and_fail_no_request() {
         |name| metrics.lines().find(|it| it.starts_with(name) && it.contains("s1"))?.rsplit(' ').next();
     assert_eq!(value("ringway_backend_partitions{"), Some("0"));
     assert_ne!(value("ringway_backend_copied_values_total").unwrap(), "0");
+    for name in metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
+        assert!(include_str!("../../docs/reference/metrics.md").contains(&format!("`{name}`")), "{name}");
+    }
     stores.remove(0).stop();
     proxies[0].wait_for_list("s2 s3 s4");
     settle(&proxies[0]);

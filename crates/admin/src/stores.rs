@@ -33,9 +33,11 @@ pub(crate) const METRICS: &[Metric<Vec<ObservedList>>] = &[
         "Values that an announced store has copied to other stores since its companion's start.",
         |lists| by_store(lists, |store| store.values_copied),
     ),
-    Metric::counter("backend_copied_bytes_total", "The bytes of these values.", |lists| {
-        by_store(lists, |store| store.bytes_copied)
-    }),
+    Metric::counter(
+        "backend_copied_bytes_total",
+        "Bytes that an announced store has copied to other stores since its companion's start.",
+        |lists| by_store(lists, |store| store.bytes_copied),
+    ),
     Metric::gauge(
         "backend_move_stalled",
         "Whether the companion of an announced store reports a problem: 1 or 0. `ringway status` names it.",
