@@ -35,7 +35,7 @@ pub(super) fn listed_by_find(group: &Group, number: usize, options: &str) -> Com
     let mut companion = webdav(group, number, options);
     configure(group, number, "sendfile on;", "create_full_put_path on;");
     let at = companion.options.iter().position(|word| word == "webdav").unwrap();
-    companion.options[at] = format!("cd s{number}/data && find . -type f");
+    companion.options[at] = format!("cd s{number}/data && find . ! -type d");
     companion
 }
 

@@ -90,6 +90,34 @@ fn emptied_store_serves_nothing_and_returns_only_evicted_and_empty() {
 
 #[test]
 #[ignore = "needs nginx"]
+fn former_owner_keeps_the_last_copies_of_an_evicted_stores_values() {
+    let group = Group::new();
+    let (_stores, proxy) = founded(&group, 1, "--delete-after 20s", BY_PATH);
+    fill(&proxy, &numbered(20));
+    let mut second = webdav(&group, 2, "");
+    second.start(&group);
+    eventually("the second store owns its partitions", || {
+        let view = Client::new().get(&format!("{}/v1/stores", proxy.admin)).json();
+        (view["stores"][1]["partitions"].as_u64()? > 0 && view["stores"][0]["partitions_to_move"] == 0)
+            .then_some(())
+    });
+    second.stop();
+    // A source deletes nothing while its target is down.
+    let both = Vec::from_iter(places(&group).into_iter().filter(|it| it.1 == [1, 2]).map(|it| it.0));
+    assert!(!both.is_empty());
+    proxy.wait_for_list("s1 s2:left");
+    proxy.operate("evict s2 --wait");
+    for path in both {
+        assert_eq!(Client::new().get(&url(&proxy, &path)).status, 404);
+        assert_eq!(
+            fs::read_to_string(data(&group, 1).join("ringway-marker/evicted").join(&path)).unwrap(),
+            path
+        );
+    }
+}
+
+#[test]
+#[ignore = "needs nginx"]
 fn companion_without_its_directory_serves_its_values_again() {
     let group = Group::new();
     let (mut stores, proxy) = founded(&group, 2, "", BY_PATH);

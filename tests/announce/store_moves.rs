@@ -1,6 +1,10 @@
 //! Companions with `--store` move the values of unchanged servers.
 
-use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use std::{fs, thread};
 
 use serde_json::Value;
 
@@ -8,7 +12,7 @@ use super::store::{
     BY_PATH, assert_served, data, fill, founded, listed_by_find, numbered, places, settle, url, webdav,
 };
 use super::{Companion, Group, Proxy, assert_has, words};
-use crate::support::{Client, Process, encode, eventually, ringway};
+use crate::support::{Client, Process, addr_of, encode, eventually, ringway};
 
 /// Starts an audited load with keys of its own.
 fn audit(group: &Group, proxy: &Proxy) -> Process {
@@ -147,6 +151,57 @@ fn directory_under_one_key_moves_whole_and_returns_with_a_store_that_has_left() 
             !send("PROPFIND", &format!("users/{user}/docs/"), &[("Depth", "1")]).text().contains("empty")
         );
     }
+}
+
+#[test]
+#[ignore = "needs nginx"]
+fn renames_and_overlapping_uploads_do_not_keep_their_key_from_moving() {
+    let group = Group::new();
+    let (_stores, proxy) = founded(&group, 2, "--key /{id}/**", BY_PATH);
+    let client = Client::new();
+    assert_eq!(client.send("MKCOL", &url(&proxy, "7/"), &[], b"").status, 201);
+    let paths = Vec::from_iter(numbered(20).iter().map(|name| format!("7/{name}")));
+    fill(&proxy, &paths);
+    let owner = places(&group)[&paths[0]][0];
+    let is_drained = AtomicBool::new(false);
+    let upload = |number: u32| {
+        thread::sleep(Duration::from_millis(500) * number);
+        while !is_drained.load(Ordering::Relaxed) {
+            let mut stream = TcpStream::connect(addr_of(&proxy.url)).unwrap();
+            let head =
+                format!("PUT /7/upload-{number} HTTP/1.1\r\nHost: a\r\nContent-Length: 100000\r\n\r\n");
+            stream.write_all(head.as_bytes()).unwrap();
+            for _ in 0..10 {
+                thread::sleep(Duration::from_millis(100));
+                stream.write_all(&[b'x'; 10_000]).unwrap();
+            }
+            let mut start = [0; 11];
+            stream.read_exact(&mut start).unwrap();
+            assert_eq!(&start, b"HTTP/1.1 20");
+        }
+    };
+    let rename = || {
+        while !is_drained.load(Ordering::Relaxed) {
+            assert_eq!(client.put(&url(&proxy, "7/new"), b"7/saved").status, 201);
+            assert_eq!(
+                client.send("MOVE", &url(&proxy, "7/new"), &[("Destination", "/7/saved")], b"").status,
+                204
+            );
+            thread::sleep(Duration::from_millis(200));
+        }
+    };
+    let drain = thread::scope(|scope| {
+        scope.spawn(|| upload(0));
+        scope.spawn(|| upload(1));
+        scope.spawn(rename);
+        eventually("both uploads run", || places(&group).contains_key("7/upload-1").then_some(()));
+        let drain = scope.spawn(|| proxy.operate(&format!("drain s{owner} --wait"))).join();
+        is_drained.store(true, Ordering::Relaxed);
+        drain
+    });
+    assert_has(&drain.unwrap(), "is drained");
+    assert_served(&proxy, &[paths, vec!["7/saved".to_owned()]].concat());
+    assert!(places(&group).iter().all(|(path, stores)| path != "7/new" && *stores == [3 - owner]));
 }
 
 #[test]

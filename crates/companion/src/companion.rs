@@ -82,7 +82,8 @@ impl StoreCompanion {
         let view = member.view();
         let Beginning { me, start, stored } = begin(&options, &store, &directory, &view).await?;
         let (founding, stored_terms) = stored.unzip();
-        let dialect = Dialect::of(&options.kind, store.hides_dot_names().await?);
+        let dialect =
+            Dialect::of(&options.kind, store.hides_dot_names().await? || store.hides_nested_names().await?);
         let rules = PathRules::new(dialect, options.key.clone());
         let pool = StorePool::named(view.servers.as_deref().unwrap_or_default(), &options.pool);
         check_terms(&rules.terms(), stored_terms.as_deref(), &pool).map_err(StartError::Refused)?;
@@ -175,7 +176,7 @@ impl StoreCompanion {
             if !is_founded && options.founders.contains(&options.name) {
                 if shared.rules.dialect == (Dialect::WebDav { hides_dot_names: true }) {
                     let advice = "it lists no name that begins with a dot, so a move could lose some; name a command as \
-                                  --store, like 'cd /srv/blobs && find . -type f'";
+                                  --store, like 'cd /srv/blobs && find . ! -type d'";
                     require_empty(&shared.store, &shared.rules, advice).await?;
                 }
                 let nonce = random()? as u64;

@@ -5,10 +5,11 @@
 //! | `store-ledger` | format 1: the store's id, the founding, the key, the claims, the transits, and a checksum |
 //! | `store-stopped` | exists while no process runs, if the last one has left no write open |
 //! | `store-journals/MOVE` | each path that a move has copied, percent-encoded, on a line |
+//! | `store-reserve` | zeros, which make room for the other files when a store has filled their disk |
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::fs::{self, File};
-use std::io::{self, BufWriter, Write as _};
+use std::io::{self, BufWriter, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -23,6 +24,9 @@ use crate::wire::{self, Reader};
 
 const LEDGER_FILE: &str = "store-ledger";
 const STOPPED_FILE: &str = "store-stopped";
+const RESERVE_FILE: &str = "store-reserve";
+/// The longest ledger has a third of this size.
+const RESERVE_BYTES: u64 = 4 << 20;
 const JOURNALS: &str = "store-journals";
 const LEDGER_START: &[u8] = b"ringway store ledger 1\n";
 
@@ -65,6 +69,14 @@ impl Directory {
 
     /// Syncs the journals, and then replaces the ledger. After a crash, the old or the new one is there.
     pub(crate) fn save(&self, ledger: &LedgerFile) -> io::Result<()> {
+        self.with_reserve(|| self.replace_ledger(ledger))?;
+        if let Err(error) = self.fill_reserve() {
+            tracing::debug!(%error, "--dir has no whole reserve");
+        }
+        Ok(())
+    }
+
+    fn replace_ledger(&self, ledger: &LedgerFile) -> io::Result<()> {
         let mut journals = Vec::new();
         for writer in self.journals().values_mut().flatten() {
             writer.flush()?;
@@ -99,6 +111,10 @@ impl Directory {
     }
 
     pub(crate) fn append(&self, journal: MoveId, path: &StorePath) -> io::Result<()> {
+        self.with_reserve(|| self.write_line(journal, path))
+    }
+
+    fn write_line(&self, journal: MoveId, path: &StorePath) -> io::Result<()> {
         let mut journals = self.journals();
         let writer = match journals.entry(journal) {
             Entry::Occupied(entry) => entry.into_mut(),
@@ -112,7 +128,7 @@ impl Directory {
     /// `None` if the move has copied nothing.
     pub(crate) fn read_journal(&self, journal: MoveId) -> io::Result<Option<File>> {
         if let Some(Some(writer)) = self.journals().get_mut(&journal) {
-            writer.flush()?;
+            self.with_reserve(|| writer.flush())?;
         }
         unless_missing(File::open(self.path_of(journal)))
     }
@@ -124,6 +140,23 @@ impl Directory {
     pub(crate) fn remove_journal(&self, journal: MoveId) -> io::Result<()> {
         self.journals().remove(&journal);
         fs::remove_file(self.path_of(journal))
+    }
+
+    /// Repeats a write to a full disk in the space of the reserve. Without its ledger, a full store could not be drained.
+    fn with_reserve(&self, mut write: impl FnMut() -> io::Result<()>) -> io::Result<()> {
+        match write() {
+            Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+                unless_missing(fs::remove_file(self.path.join(RESERVE_FILE)))?;
+                write()
+            }
+            result => result,
+        }
+    }
+
+    fn fill_reserve(&self) -> io::Result<()> {
+        let mut file = File::options().create(true).append(true).open(self.path.join(RESERVE_FILE))?;
+        let missing_bytes = RESERVE_BYTES.saturating_sub(file.metadata()?.len());
+        file.write_all(&vec![0; missing_bytes as usize])
     }
 
     fn path_of(&self, journal: MoveId) -> PathBuf {

@@ -13,7 +13,6 @@ use ringway_topology::{Partition, StoreId};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::key::PathKey;
 use crate::listings::{Selection, select};
 use crate::options::StrayAction;
 use crate::shared::{Event, Shared, Survey};
@@ -124,7 +123,7 @@ async fn clear_strays(shared: &Shared, placement: u64, owners: &[StoreId]) -> Re
 
 async fn list_strays(shared: &Shared, owners: &[StoreId]) -> Result<Selection, Problem> {
     let all = shared.store.list(&StorePath::root()).await.map_err(failed)?;
-    let is_stray = |partition: Partition, _: PathKey<'_>| owners[partition.0 as usize] != shared.me;
+    let is_stray = |partition: Partition, _: &StorePath| owners[partition.0 as usize] != shared.me;
     select(shared, all, is_stray).await.map_err(failed)
 }
 

@@ -7,7 +7,6 @@ use ringway_store_moves::{self as moves, Page, Problem, Scope};
 use ringway_stores::{Listing, Spool, StoreError, StorePath};
 use ringway_topology::Partition;
 
-use crate::key::PathKey;
 use crate::shared::Shared;
 use crate::tasks::failed;
 
@@ -105,9 +104,9 @@ async fn begin(shared: &Shared, listing: &moves::Listing) -> Result<Selection, P
         (None, Scope::Partitions(_)) => shared.store.list(&StorePath::root()).await,
         (None, Scope::Key(_, key)) => shared.store.list(&StorePath::new(key)).await,
     };
-    let is_in_scope = |partition, key: PathKey<'_>| match &listing.scope {
+    let is_in_scope = |partition, path: &StorePath| match &listing.scope {
         Scope::Partitions(partitions) => partitions.contains(&partition),
-        Scope::Key(_, root) => key.root == &root[..],
+        Scope::Key(_, root) => path.is_within(&StorePath::new(root)),
     };
     select(shared, all.map_err(failed)?, is_in_scope).await.map_err(failed)
 }
@@ -117,7 +116,7 @@ async fn begin(shared: &Shared, listing: &moves::Listing) -> Result<Selection, P
 pub(crate) async fn select(
     shared: &Shared,
     mut all: Listing,
-    is_wanted: impl Fn(Partition, PathKey<'_>) -> bool,
+    is_wanted: impl Fn(Partition, &StorePath) -> bool,
 ) -> Result<Selection, StoreError> {
     let mut selected = Spool::new(&shared.options.directory)?;
     let mut containers = Spool::new(&shared.options.directory)?;
@@ -125,7 +124,7 @@ pub(crate) async fn select(
     let mut count = 0;
     while let Some(path) = all.next().await? {
         let Some((partition, key)) = shared.rules.locate(path.as_bytes()) else { continue };
-        if !is_wanted(partition, key) {
+        if !is_wanted(partition, &path) {
             continue;
         }
         let container = shared.rules.container_of(key, path.as_bytes()).map(|bytes| StorePath::new(&bytes));

@@ -52,7 +52,7 @@ impl Reporter {
             values_left: facts.listed_paths_left + census.paths_waiting as u64,
             values_copied: progress.values_copied,
             bytes_copied: progress.bytes_copied,
-            is_serving: mover.is_serving(),
+            is_serving: mover.is_serving() && facts.save_problem.is_none(),
             is_empty: is_founded && mover.is_empty(),
             is_misrouted: self.is_misrouted,
             problem: facts.save_problem.clone().or(of_moves).or(of_founding),
@@ -76,6 +76,10 @@ fn problems(mover: &StoreMover, me: StoreId, peers: &BTreeMap<StoreId, Peer>) ->
     for (store, problem) in mover.problems() {
         match (problem, peers.get(&store)) {
             (Problem::Busy, _) => {}
+            // The text of a failure names its store, and writes are those at the own one.
+            (Problem::Failed(_) | Problem::OpenWrites(_) | Problem::TooManyWrites, _) => {
+                texts.push(problem.to_string())
+            }
             (_, _) if store == me => texts.push(problem.to_string()),
             (_, Some(peer)) => texts.push(format!("at {}: {problem}", peer.name)),
             (_, None) => {}

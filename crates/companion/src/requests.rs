@@ -7,14 +7,27 @@ use std::borrow::Cow;
 
 use http::{HeaderName, Method, StatusCode, header};
 use percent_encoding::percent_decode;
-use ringway_store_moves::Access;
-use ringway_stores::{MARKER_DIRECTORY, StoreKind};
+use ringway_store_moves::{Access, Key};
+use ringway_stores::{MARKER_DIRECTORY, StoreKind, keys_of_batch_delete};
 use ringway_topology::{KeyHasher, Partition};
 
 use crate::key::{KeyRule, PathKey};
 
 /// The `User-Agent` of a proxy's health checks.
 const HEALTH_CHECK: &[u8] = b"ringway-health-check";
+
+/// The headers by which a write gives an object something that no copy carries.
+const S3_SETTING_HEADERS: [&str; 9] = [
+    "x-amz-grant-full-control",
+    "x-amz-grant-read",
+    "x-amz-grant-read-acp",
+    "x-amz-grant-write",
+    "x-amz-grant-write-acp",
+    "x-amz-object-lock-legal-hold",
+    "x-amz-object-lock-mode",
+    "x-amz-server-side-encryption-customer-key",
+    "x-amz-tagging",
+];
 
 const ABOVE_KEYS: Refusal = not_implemented("this directory has several keys, which are at different stores");
 const OTHER_KEY: Refusal =
@@ -31,7 +44,7 @@ pub(crate) struct PathRules {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Dialect {
     WebDav { hides_dot_names: bool },
-    S3,
+    S3 { hides_nested_names: bool },
     Plain,
 }
 
@@ -70,6 +83,8 @@ pub(crate) enum Preparation {
     ExamineCollection,
     /// Create this collection, which lies above the keys.
     CreateCollection(Vec<u8>),
+    /// The body names the objects that the request deletes: [`access_of_batch_delete`].
+    ReadBatchDelete,
     /// The request belongs to a multipart upload of S3.
     Upload(UploadStep),
 }
@@ -87,17 +102,22 @@ pub(crate) struct Refusal {
     pub(crate) cause: &'static str,
 }
 
-const fn not_implemented(cause: &'static str) -> Refusal {
+pub(crate) const fn not_implemented(cause: &'static str) -> Refusal {
     Refusal { status: StatusCode::NOT_IMPLEMENTED, cause }
 }
 
 impl Dialect {
-    pub(crate) fn of(kind: &StoreKind, hides_dot_names: bool) -> Self {
+    /// `hides_names`: the store's listings have the gap that servers of its kind are known for.
+    pub(crate) fn of(kind: &StoreKind, hides_names: bool) -> Self {
         match kind {
-            StoreKind::WebDav => Self::WebDav { hides_dot_names },
-            StoreKind::S3(_) => Self::S3,
+            StoreKind::WebDav => Self::WebDav { hides_dot_names: hides_names },
+            StoreKind::S3(_) => Self::S3 { hides_nested_names: hides_names },
             StoreKind::Command(_) => Self::Plain,
         }
+    }
+
+    pub(crate) fn is_s3(self) -> bool {
+        matches!(self, Self::S3 { .. })
     }
 }
 
@@ -113,7 +133,8 @@ impl PathRules {
         let kind = match self.dialect {
             Dialect::WebDav { hides_dot_names: true } => "WebDAV without dot names",
             Dialect::WebDav { hides_dot_names: false } => "WebDAV",
-            Dialect::S3 => "S3",
+            Dialect::S3 { hides_nested_names: true } => "S3 without nested names",
+            Dialect::S3 { hides_nested_names: false } => "S3",
             Dialect::Plain => "a command",
         };
         format!("{} ({kind})", self.key)
@@ -128,7 +149,7 @@ impl PathRules {
     /// The path of the bucket or collection that has all paths of a key.
     pub(crate) fn container_of(&self, key: PathKey<'_>, path: &[u8]) -> Option<Vec<u8>> {
         match self.dialect {
-            Dialect::S3 => Some(key.root.to_vec()),
+            Dialect::S3 { .. } => Some(key.root.to_vec()),
             Dialect::WebDav { .. } if path.len() > key.root.len() => Some([key.root, b"/"].concat()),
             Dialect::WebDav { .. } | Dialect::Plain => None,
         }
@@ -137,7 +158,7 @@ impl PathRules {
     /// Whether a path is that of a bucket or a collection.
     pub(crate) fn is_container(&self, path: &[u8]) -> bool {
         match self.dialect {
-            Dialect::S3 => !path[1..].contains(&b'/'),
+            Dialect::S3 { .. } => !path[1..].contains(&b'/'),
             Dialect::WebDav { .. } | Dialect::Plain => path.ends_with(b"/"),
         }
     }
@@ -153,7 +174,7 @@ impl PathRules {
         let mut path = self.decode(head.path.as_bytes())?;
         let is_read = head.method.is_safe() || ["PROPFIND", "REPORT"].contains(&head.method.as_str());
         let is_health_check = is_read && (head.field)(header::USER_AGENT).any(|agent| agent == HEALTH_CHECK);
-        if is_health_check || head.method == Method::OPTIONS && self.dialect != Dialect::S3 {
+        if is_health_check || head.method == Method::OPTIONS && !self.dialect.is_s3() {
             return Ok(Plan::OwnStore);
         }
         let is_creation = head.method.as_str() == "MKCOL";
@@ -163,16 +184,17 @@ impl PathRules {
         if !is_read {
             self.check_listed(&path)?;
         }
+        if self.dialect == Dialect::Plain && (is_creation || head.method.as_str() == "PROPFIND") {
+            return Err(not_implemented(
+                "the store's command lists no collections, so no move could carry them",
+            ));
+        }
         let Some((partition, key)) = self.locate(&path) else {
-            return if is_creation && self.dialect != Dialect::S3 {
-                Ok(Plan::Created)
-            } else {
-                Err(ABOVE_KEYS)
-            };
+            return if is_creation && !self.dialect.is_s3() { Ok(Plan::Created) } else { Err(ABOVE_KEYS) };
         };
         let (access, preparation) = match self.dialect {
-            Dialect::S3 if is_read => (Access::Read, Preparation::None),
-            Dialect::S3 => plan_s3_write(head, &path, key)?,
+            Dialect::S3 { .. } if is_read => (Access::Read, Preparation::None),
+            Dialect::S3 { .. } => plan_s3_write(head, &path, key)?,
             Dialect::WebDav { .. } | Dialect::Plain => {
                 let access = if is_read { Access::Read } else { self.access_of_write(head, &path, key)? };
                 (access, self.preparation(head, &path, key))
@@ -187,7 +209,7 @@ impl PathRules {
         let is_ambiguous = |segment: &[u8]| match segment {
             b"." | b".." => true,
             // S3 has such keys. They cannot leave their bucket.
-            b"" => self.dialect != Dialect::S3,
+            b"" => !self.dialect.is_s3(),
             _ => segment.contains(&0),
         };
         let inner = path.strip_suffix(b"/").unwrap_or(&path);
@@ -208,6 +230,11 @@ impl PathRules {
 
     /// Refuses to make a name that no move would find.
     fn check_listed(&self, path: &[u8]) -> Result<(), Refusal> {
+        let directories = || {
+            let mut segments = path.split(|byte| *byte == b'/');
+            segments.next_back();
+            segments.skip(2)
+        };
         match self.dialect {
             Dialect::WebDav { hides_dot_names: true } if path.windows(2).any(|pair| pair == b"/.") => Err(
                 not_implemented("the store lists no name that begins with a dot, so no move could carry it"),
@@ -215,6 +242,13 @@ impl PathRules {
             Dialect::Plain if path.contains(&b'\n') => Err(not_implemented(
                 "the store's command cannot list a name with a line end, so no move could carry it",
             )),
+            Dialect::S3 { .. }
+                if directories().any(|name| name == b".uploads" || name.ends_with(b".versions")) =>
+            {
+                Err(not_implemented(
+                    "SeaweedFS lists no directory `.uploads` or `*.versions`, so no move could carry it",
+                ))
+            }
             _ => Ok(()),
         }
     }
@@ -229,20 +263,27 @@ impl PathRules {
         F: Fn(HeaderName) -> V,
         V: Iterator<Item = &'r [u8]>,
     {
+        let tree = |path: &[u8]| Key::from(path.strip_suffix(b"/").unwrap_or(path));
+        let mut destinations = Vec::new();
         for destination in (head.field)(HeaderName::from_static("destination")) {
             let destination = self.decode(path_of_url(destination))?;
             self.check_listed(&destination)?;
             if self.key.key_of(&destination) != Some(key) {
                 return Err(OTHER_KEY);
             }
+            destinations.push(tree(&destination));
         }
-        let is_one_value = match head.method.as_str() {
-            "LOCK" | "PROPPATCH" => return Err(not_implemented("no move could carry a lock or a property")),
-            "PUT" | "MKCOL" => true,
-            "DELETE" => !path.ends_with(b"/"),
-            _ => !key.has_subpaths,
-        };
-        Ok(if is_one_value { Access::WriteValue(path.into()) } else { Access::WriteKey(key.root.into()) })
+        Ok(match (head.method.as_str(), &destinations[..]) {
+            ("LOCK" | "PROPPATCH", _) => {
+                return Err(not_implemented("no move could carry a lock or a property"));
+            }
+            ("DELETE", _) if path.ends_with(b"/") => Access::WriteKey(tree(path)),
+            ("PUT" | "MKCOL" | "DELETE", _) => Access::WriteValue(path.into()),
+            _ if !key.has_subpaths => Access::WriteValue(path.into()),
+            ("COPY", [destination]) => Access::WriteKey(destination.clone()),
+            ("MOVE", [destination]) => Access::Rename(tree(path), destination.clone()),
+            _ => Access::WriteKey(key.root.into()),
+        })
     }
 
     fn preparation<'r, F, V>(&self, head: &RequestHead<'r, F>, path: &[u8], key: PathKey<'_>) -> Preparation
@@ -290,13 +331,25 @@ where
         }
     }
     let is_private = |acl: &[u8]| acl == b"private" || acl == b"bucket-owner-full-control";
-    if has("acl") || !values("x-amz-acl").all(is_private) {
-        return Err(not_implemented("no move could carry an ACL"));
+    // Each setting of a bucket or an object is a parameter without a value, such as `?versioning`.
+    let is_setting = |(name, value): (&str, &str)| {
+        value.is_empty() && !name.is_empty() && !name.to_ascii_lowercase().starts_with("x-amz-")
+    };
+    if (head.method == Method::PUT && parameters().any(is_setting))
+        || !values("x-amz-acl").all(is_private)
+        || values("x-amz-bucket-object-lock-enabled").any(|value| value.eq_ignore_ascii_case(b"true"))
+        || S3_SETTING_HEADERS.into_iter().flat_map(values).any(|value| !value.is_empty())
+    {
+        return Err(not_implemented(
+            "no move could carry this setting, such as an ACL, tags, versions, a lock, a policy or a client's own key",
+        ));
     }
     if path.len() <= bucket.root.len() + 1 {
         let is_one_value = head.method == Method::PUT;
         let access = if is_one_value { Access::WriteValue } else { Access::WriteKey };
-        return Ok((access(bucket.root.into()), Preparation::None));
+        let is_batch_delete = head.method == Method::POST && has("delete");
+        let preparation = if is_batch_delete { Preparation::ReadBatchDelete } else { Preparation::None };
+        return Ok((access(bucket.root.into()), preparation));
     }
     let preparation = match *head.method {
         Method::POST if has("uploads") => Preparation::Upload(UploadStep::Begin),
@@ -305,6 +358,17 @@ where
         _ => Preparation::None,
     };
     Ok((Access::WriteValue(path.into()), preparation))
+}
+
+/// Narrows a write of a bucket to the objects in its body. Otherwise each batch would make a move copy the bucket again.
+pub(crate) fn access_of_batch_delete(bucket: &[u8], body: &[u8]) -> Result<Access, Refusal> {
+    let malformed = Refusal { status: StatusCode::BAD_REQUEST, cause: "the body is no list of objects" };
+    let keys = keys_of_batch_delete(body).ok_or(malformed)?;
+    // A store may take such a key for another one, as the companion's own requests could not.
+    if keys.iter().any(|key| key.is_empty() || key.split('/').any(|segment| [".", ".."].contains(&segment))) {
+        return Ok(Access::WriteKey(bucket.into()));
+    }
+    Ok(Access::WriteValues(keys.iter().map(|key| [bucket, b"/", key.as_bytes()].concat().into()).collect()))
 }
 
 /// The path in a URL, or in a target, without the query.

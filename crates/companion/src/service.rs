@@ -9,8 +9,10 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use http::{HeaderValue, Request, Response, StatusCode, header};
+use bytes::Bytes;
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body::Body as _;
+use http_body_util::{BodyExt as _, Limited};
 use ringway_http::body::{Body, UnparsedHead, UploadContinues};
 use ringway_http::edge::{ConnectionInfo, InspectedHeaders, WorkerService};
 use ringway_http::http1::unparsed_head;
@@ -23,14 +25,21 @@ use tokio::time::{Instant, timeout_at};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::inbox;
-use crate::requests::{KeyedRequest, Plan, Preparation, Refusal, RequestHead, UploadStep};
+use crate::requests::{
+    Dialect, KeyedRequest, Plan, Preparation, Refusal, RequestHead, UploadStep, access_of_batch_delete,
+    not_implemented,
+};
 use crate::routers::WorkerRouters;
 use crate::shared::{OpenRequest, Shared};
 
 /// Longest wait for the owner of a key. A proxy waits 15 s by default.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// A multipart upload waits this long for the switch of its bucket, which overlapping uploads would keep back for good.
+/// An upload waits this long for the switch of its key, which overlapping uploads would keep back for good.
 const UPLOAD_WAIT_MAX: Duration = Duration::from_secs(5);
+/// A write with a shorter body is no upload in that sense, because it ends within a hold.
+const UPLOAD_BYTES_MIN: u64 = 64 << 10;
+/// A batch delete has at most 1,000 keys of 1,024 bytes, which XML may lengthen.
+const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Largest number of collections that a worker remembers to exist.
 const KNOWN_COLLECTIONS_MAX: usize = 65_536;
 
@@ -60,6 +69,7 @@ impl WorkerService for Service {
         if inbox::is_message(&request) {
             return out_of_line(inbox::receive(&self.shared, request)).await;
         }
+        let refuse = if self.shared.rules.dialect.is_s3() { refuse_as_s3 } else { refuse };
         self.serve(request, connection).await.unwrap_or_else(refuse)
     }
 
@@ -80,21 +90,35 @@ impl Service {
     ) -> Result<Response<Body>, Refusal> {
         let mut is_collection = false;
         let (router, served) = loop {
-            let keyed = match self.plan(&mut request, is_collection)? {
+            let mut keyed = match self.plan(&mut request, is_collection)? {
                 Plan::Keyed(keyed) => keyed,
                 Plan::OwnStore => break (self.routers.to_store.clone(), None),
                 Plan::Created => return Ok(with_status(Response::default(), StatusCode::CREATED)),
             };
-            let destination = match self.admit(&keyed, true) {
+            if let (Preparation::ReadBatchDelete, Access::WriteKey(bucket)) =
+                (&keyed.preparation, &keyed.access)
+            {
+                let body = out_of_line(read_body(&mut request)).await?;
+                keyed.access = access_of_batch_delete(bucket, &body)?;
+            }
+            let is_upload = begins_upload(&keyed, request.body());
+            let destination = match self.admit(&keyed, is_upload) {
                 Some(destination) => destination,
-                None => out_of_line(self.wait(&keyed)).await?,
+                None => out_of_line(self.wait(&keyed, is_upload)).await?,
             };
             let mut open = match destination {
                 Destination::Store(id) => OpenRequest::new(Arc::clone(&self.shared), id),
                 Destination::Peer(address) => break (self.routers.to_peer(address), None),
             };
+            if self.shared.rules.dialect == (Dialect::S3 { hides_nested_names: true })
+                && request.method() != Method::DELETE
+                && let Err(refusal) = out_of_line(self.check_nesting(&keyed)).await
+            {
+                open.settle();
+                return Err(refusal);
+            }
             match &keyed.preparation {
-                Preparation::None => {}
+                Preparation::None | Preparation::ReadBatchDelete => {}
                 Preparation::Upload(step) => {
                     if *step == UploadStep::Begin && self.shared.state().uploads.is_full() {
                         open.settle();
@@ -141,8 +165,7 @@ impl Service {
     /// `None`: the request waits.
     fn admit(&self, request: &KeyedRequest, may_await_switch: bool) -> Option<Destination> {
         let mut state = self.shared.state();
-        let begins_upload = request.preparation == Preparation::Upload(UploadStep::Begin);
-        if begins_upload && may_await_switch && state.mover.is_about_to_switch(request.partition) {
+        if may_await_switch && state.mover.is_about_to_switch(request.partition) {
             return None;
         }
         match state.mover.admit(self.shared.now(), request.partition, request.access.clone()) {
@@ -159,13 +182,13 @@ impl Service {
         }
     }
 
-    async fn wait(&self, request: &KeyedRequest) -> Result<Destination, Refusal> {
+    async fn wait(&self, request: &KeyedRequest, is_upload: bool) -> Result<Destination, Refusal> {
         let started = Instant::now();
         loop {
             let mut woken = pin!(self.shared.wake.notified());
             woken.as_mut().enable();
             let waited = started.elapsed();
-            if let Some(destination) = self.admit(request, waited < UPLOAD_WAIT_MAX) {
+            if let Some(destination) = self.admit(request, is_upload && waited < UPLOAD_WAIT_MAX) {
                 return Ok(destination);
             }
             if waited >= WAIT_MAX {
@@ -173,6 +196,21 @@ impl Service {
             }
             let limit = if waited < UPLOAD_WAIT_MAX { UPLOAD_WAIT_MAX } else { WAIT_MAX };
             let _ = timeout_at(started + limit, woken).await;
+        }
+    }
+
+    /// Refuses an object that the store would not list, or that would hide other objects.
+    async fn check_nesting(&self, request: &KeyedRequest) -> Result<(), Refusal> {
+        let Access::WriteValue(path) = &request.access else { return Ok(()) };
+        if request.preparation == Preparation::Upload(UploadStep::Part) {
+            return Ok(());
+        }
+        match self.shared.store.is_nested(&StorePath::new(path)).await {
+            Ok(false) => Ok(()),
+            Ok(true) => Err(not_implemented(
+                "the store lists no object below the name of another object, so no move could carry it",
+            )),
+            Err(_) => Err(unavailable("the store does not say what the path is")),
         }
     }
 
@@ -198,6 +236,28 @@ impl Service {
         }
         known.insert(xxh3_64(path));
     }
+}
+
+/// Whether a write may stay open for long. The parts of a multipart upload belong to one that is open already.
+fn begins_upload(request: &KeyedRequest, body: &Body) -> bool {
+    match request.preparation {
+        Preparation::Upload(step) => step == UploadStep::Begin,
+        _ => {
+            request.access != Access::Read
+                && body.size_hint().upper().is_none_or(|bytes| bytes >= UPLOAD_BYTES_MIN)
+        }
+    }
+}
+
+/// Returns the body of a batch delete, and leaves it in the request.
+async fn read_body(request: &mut Request<Body>) -> Result<Bytes, Refusal> {
+    let unparsed = request.body_mut().unparsed_head_mut().take();
+    let body = Limited::new(request.body_mut(), BATCH_BYTES_MAX).collect().await;
+    let broken =
+        Refusal { status: StatusCode::BAD_REQUEST, cause: "the body is too long, or has broken off" };
+    let bytes = body.map_err(|_| broken)?.to_bytes();
+    *request.body_mut() = Body::from(bytes.clone()).with_unparsed_head(unparsed);
+    Ok(bytes)
 }
 
 /// Lends a request with the header lines that its body carries.
@@ -257,8 +317,22 @@ fn end_with_response(mut open: ServedRequest, request: KeyedRequest, response: &
 pub(crate) fn refuse(Refusal { status, cause }: Refusal) -> Response<Body> {
     let document =
         serde_json::json!({ "title": status.canonical_reason(), "status": status.as_u16(), "detail": cause });
-    let mut response = Response::new(Body::from(document.to_string()));
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+    refusal_with(status, "application/problem+json", document.to_string())
+}
+
+/// An error document of the S3 API, which its clients expect. No cause has a character that XML escapes.
+fn refuse_as_s3(Refusal { status, cause }: Refusal) -> Response<Body> {
+    let code = status.canonical_reason().unwrap_or_default().replace(' ', "");
+    refusal_with(
+        status,
+        "application/xml",
+        format!("<Error><Code>{code}</Code><Message>{cause}</Message></Error>"),
+    )
+}
+
+fn refusal_with(status: StatusCode, content_type: &'static str, document: String) -> Response<Body> {
+    let mut response = Response::new(Body::from(document));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     if status == StatusCode::SERVICE_UNAVAILABLE {
         response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
     }

@@ -4,12 +4,12 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use http::HeaderValue;
 use ringway_store_moves::{CopyHeader, Path, Problem, Request, Response, TaskResult};
-use ringway_stores::{Fingerprint, StoreError, StorePath, Value};
+use ringway_stores::{EVICTED_DIRECTORY, Fingerprint, StoreError, StorePath, Value};
 use ringway_topology::{Partition, StoreId};
 
 use crate::identity::Marker;
 use crate::inbox::{MESSAGE, TOKEN, token_text};
-use crate::shared::Shared;
+use crate::shared::{Peer, Shared};
 use crate::wire::{self, Claims, Message, Reply};
 
 pub(crate) fn failed(cause: impl ToString) -> Problem {
@@ -53,7 +53,9 @@ pub(crate) async fn copy(
     let metadata = value.as_mut().map(|value| std::mem::take(&mut value.headers));
     match send(shared, target, &Message::Copy { header, path, metadata }, value).await? {
         (Reply::Stored(stored), sent) if Some(stored) == sent => Ok(TaskResult::Copied { bytes }),
-        (Reply::Stored(_), _) => Err(failed(StoreError::Altered(store_path, "bytes".to_owned()))),
+        (Reply::Stored(_), _) => {
+            Err(failed(format!("the copy of {store_path} has other bytes than the value")))
+        }
         (Reply::Response(Response::Done), _) if bytes.is_none() => Ok(TaskResult::Copied { bytes }),
         (other, _) => Err(unexpected(&other)),
     }
@@ -67,6 +69,20 @@ pub(crate) async fn delete(shared: &Shared, path: &[u8]) -> Result<(), StoreErro
         return Ok(());
     }
     delete_in_turn(shared, partition, &StorePath::new(path)).await
+}
+
+/// Like [`delete`], but the store keeps a copy of a value.
+pub(crate) async fn set_aside(shared: &Shared, path: &[u8]) -> Result<(), StoreError> {
+    if !shared.rules.is_container(path) {
+        shared.store.set_aside(&StorePath::new(path)).await?;
+        shared.has_warned_of_evicted.call_once(|| {
+            tracing::warn!(
+                directory = EVICTED_DIRECTORY,
+                "the store keeps its former values of an evicted store; they may be outdated, and clients do not get them"
+            );
+        });
+    }
+    delete(shared, path).await
 }
 
 /// A container is examined, and then deleted with all below it. No copy may come in between, and earlier deletions end first.
@@ -92,7 +108,18 @@ pub(crate) async fn send(
     value: Option<Value>,
 ) -> Result<(Reply, Option<Fingerprint>), Problem> {
     let peer = shared.state().peers.get(&to).cloned().ok_or(Problem::Busy)?;
-    let link = peer.link.ok_or_else(|| failed("its companion is stopped"))?;
+    exchange(&peer, message, value).await.map_err(|problem| match problem {
+        Problem::Failed(cause) => Problem::Failed(format!("at {}: {cause}", peer.name)),
+        other => other,
+    })
+}
+
+async fn exchange(
+    peer: &Peer,
+    message: &Message,
+    value: Option<Value>,
+) -> Result<(Reply, Option<Fingerprint>), Problem> {
+    let link = peer.link.as_ref().ok_or_else(|| failed("its companion is stopped"))?;
     let header = |text: String| HeaderValue::try_from(text).expect("the text is ASCII");
     let mut value = match value {
         Some(mut value) => {
@@ -116,5 +143,5 @@ pub(crate) async fn send(
 }
 
 fn unexpected(reply: &Reply) -> Problem {
-    failed(format!("its companion replies with {reply:?}"))
+    failed(format!("another companion replies with {reply:?}"))
 }

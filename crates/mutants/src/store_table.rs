@@ -109,7 +109,12 @@ mutants! {
 
     /// The source deletes although the target has lost its marker.
     CleanupIgnoresTarget {
-        "cleanup.rs": "if !context.is_gone(target) {" => "if !context.is_gone(target) && !{on} {",
+        "cleanup.rs": "if !has_last_copies {" => "if !has_last_copies && !{on} {",
+    }
+
+    /// The source deletes the values that an evicted target has lost.
+    CleanupDeletesLastCopies {
+        "cleanup.rs": "if batch.has_last_copies {" => "if batch.has_last_copies && !{on} {",
     }
 
     /// A deletion without a response counts as ended.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use ringway_topology::Partition;
 
@@ -10,6 +11,7 @@ use crate::io::{Checks, Lister};
 use crate::ledger::Transit;
 use crate::message::{Problem, Request};
 use crate::open_requests::{Access, RequestId};
+use crate::pace::Pace;
 use crate::task::{Listing, Path, Scope, Task, TaskId};
 
 #[derive(Debug, Default)]
@@ -17,8 +19,11 @@ pub(crate) struct Cleanup {
     batch: Option<Batch>,
     /// The open deletions. They outlast a batch that fails.
     deletions: BTreeMap<TaskId, RequestId>,
-    /// The last failure, until a batch succeeds.
+    pace: Pace,
+    /// The last failure, until a batch succeeds after `repeat_at`.
     pub(crate) problem: Option<Problem>,
+    /// The last failed deletion is not repeated before this time. The success of other batches says nothing about it.
+    repeat_at: Duration,
 }
 
 /// Partitions with the same [`Transit`].
@@ -30,6 +35,8 @@ struct Batch {
     /// `None` after the last page.
     lister: Option<Lister>,
     listed: Vec<(Partition, Path)>,
+    /// The target is gone, and may have taken all other copies with it.
+    has_last_copies: bool,
 }
 
 impl Cleanup {
@@ -53,10 +60,12 @@ impl Cleanup {
             return Ok(());
         };
         let request = self.deletions.remove(&task).expect("the task is a deletion");
+        self.pace.note_end(context);
         if result.is_ok() {
             context.open.end(request);
         } else {
-            context.open.keep_open(request, context.io.now + context.options.late_write_time);
+            self.repeat_at = context.io.now + context.options.late_write_time;
+            context.open.keep_open(request, self.repeat_at);
         }
         result.map(drop)
     }
@@ -70,16 +79,18 @@ impl Cleanup {
             batch.markers = None;
         }
         batch.list(context)?;
-        while self.deletions.len() < context.concurrency()
-            && let Some((partition, path)) = batch.listed.pop()
-        {
+        for _ in 0..self.pace.room(context, self.deletions.len()) {
+            let Some((partition, path)) = batch.listed.pop() else { break };
             let request = context.open.begin(context.io.now, partition, Access::WriteValue(path.clone()));
-            self.deletions.insert(context.io.start(Task::Delete(path)), request);
+            let task = if batch.has_last_copies { Task::SetAside(path) } else { Task::Delete(path) };
+            self.deletions.insert(context.io.start(task), request);
         }
-        if batch.lister.is_none() && self.deletions.is_empty() {
+        if batch.lister.is_none() && batch.listed.is_empty() && self.deletions.is_empty() {
             batch.partitions.iter().for_each(|partition| context.end_transit(*partition));
             self.batch = None;
-            self.problem = None;
+            if self.repeat_at <= context.io.now {
+                self.problem = None;
+            }
         }
         Ok(())
     }
@@ -108,9 +119,11 @@ impl Batch {
         context.leftovers.extend(others);
         let mut checks = vec![Task::CheckMarker];
         let mut journal = None;
+        let mut has_last_copies = false;
         if let Transit::Taken { target, move_id } = transit? {
             journal = Some(move_id);
-            if !context.is_gone(target) {
+            has_last_copies = context.is_gone(target);
+            if !has_last_copies {
                 checks.push(Task::Call(target, Request::Verify(None)));
             }
         }
@@ -122,6 +135,7 @@ impl Batch {
             markers: Some(markers),
             lister: Some(Lister::new(listing)),
             listed: Vec::new(),
+            has_last_copies,
         })
     }
 

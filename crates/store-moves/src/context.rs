@@ -58,11 +58,6 @@ impl Context {
         self.io.is_due(self.quiet_at) && self.marker.is_ok()
     }
 
-    /// How many requests a step may have open at the store. Clients come first, and one request keeps the step going.
-    pub(crate) fn concurrency(&self) -> usize {
-        self.options.concurrency_max.saturating_sub(self.open.client_count()).max(1)
-    }
-
     pub(crate) fn set_transit(&mut self, partition: Partition, transit: Transit) {
         self.ledger.transits.insert(partition, transit);
         self.io.note_change(partition);

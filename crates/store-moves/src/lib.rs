@@ -13,6 +13,7 @@
 //! | `handover` | tells the target of a switch, until the target has stored it |
 //! | `arrival` | the target's side: prepare, admit copies, take the partitions |
 //! | `cleanup` | deletes what a move has left |
+//! | `pace` | lets copies and deletions yield to clients |
 //! | `recovery` | finds the owners after a lost directory or an eviction |
 //! | `ledger` | what a companion stores |
 //!
@@ -33,6 +34,7 @@ mod message;
 mod mover;
 mod open_requests;
 mod options;
+mod pace;
 mod recovery;
 mod task;
 

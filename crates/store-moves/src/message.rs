@@ -87,7 +87,9 @@ impl fmt::Display for Problem {
                 f.write_str("the target has restarted or lost its marker during the move")
             }
             Self::TooManyWrites => f.write_str("clients write faster than the move copies"),
-            Self::OpenWrites(partition) => write!(f, "open writes keep partition {} back", partition.0),
+            Self::OpenWrites(partition) => {
+                write!(f, "uploads keep partition {} back, until they pause", partition.0)
+            }
         }
     }
 }

@@ -182,9 +182,14 @@ impl StoreMover {
 
     /// Ends an admitted request. The response to a copy must leave only after this call.
     pub fn end(&mut self, now: Duration, request: RequestId, outcome: Outcome) {
+        self.context.open.release_client(now, request);
         match outcome {
             Outcome::Settled => {
                 let ended = self.context.open.end(request);
+                // Only a move waits for the end of a request, and only for that of a write.
+                if self.departures.is_empty() || matches!(ended, Some((_, Access::Read))) {
+                    return;
+                }
                 self.note(ended);
             }
             Outcome::Unknown => {
@@ -280,7 +285,7 @@ impl StoreMover {
         self.recovery.is_none() && self.context.marker.is_ok() && !self.context.ledger.claims.is_empty()
     }
 
-    /// Whether only open writes keep a partition from its switch. A long write should then begin after the switch.
+    /// Whether only writes keep a partition from its switch. A long write should then begin after the switch.
     #[must_use]
     pub fn is_about_to_switch(&self, partition: Partition) -> bool {
         !self.context.view.is_paused && self.departures.values().any(|it| it.is_about_to_switch(partition))
@@ -446,7 +451,8 @@ impl StoreMover {
         self.context.marker = result.map(drop);
     }
 
-    /// Compares all partitions with the placement. A move to a target that has one open waits for the end of that one.
+    /// Compares all partitions with the placement. A move to a target that has one open waits for the end of that one, or
+    /// replaces it if it is stuck.
     fn plan(&mut self) {
         let context = &mut self.context;
         self.plan_at = context.io.now + context.options.retry_pause;
@@ -464,12 +470,18 @@ impl StoreMover {
         }
         let mut leaving: BTreeMap<StoreId, BTreeSet<Partition>> = BTreeMap::new();
         for (partition, target) in (0..).map(Partition).zip(&context.view.desired) {
-            if *target != context.me && context.owns(partition) && !self.departures.contains_key(target) {
+            if *target != context.me && context.owns(partition) {
                 leaving.entry(*target).or_default().insert(partition);
             }
         }
         for (target, partitions) in leaving {
-            self.departures.insert(target, Departure::new(MoveId(context.io.rng.bits()), target, partitions));
+            let gives_way = |open: &Departure| open.is_stuck() && open.partitions != partitions;
+            if self.departures.get(&target).is_none_or(gives_way) {
+                let departure = Departure::new(MoveId(context.io.rng.bits()), target, partitions);
+                if self.departures.insert(target, departure).is_some() {
+                    context.io.push(Output::Wake);
+                }
+            }
         }
     }
 

@@ -1,11 +1,14 @@
 //! The requests that the own store may still carry out.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use ringway_topology::Partition;
 
 use crate::task::{Key, Path};
+
+/// Largest number of ended requests that count as recent. A move has no higher concurrency.
+const RECENT_MAX: usize = 64;
 
 /// What a request does at the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,8 +17,12 @@ pub enum Access {
     Read,
     /// It writes or deletes this one value.
     WriteValue(Path),
-    /// It may change any value under this key, as a `MOVE` or a `POST` does.
+    /// It writes or deletes these values, as a batch delete does.
+    WriteValues(Vec<Path>),
+    /// It may change any value under this key or directory, as a `POST` or a `COPY` does.
     WriteKey(Key),
+    /// It may change any value at or below these two paths, as a `MOVE` does.
+    Rename(Key, Key),
 }
 
 /// How a request has ended at the store.
@@ -47,6 +54,8 @@ pub(crate) struct OpenRequests {
     late: BTreeSet<(Duration, RequestId)>,
     /// The open requests of clients that wait for their response.
     of_clients: BTreeSet<RequestId>,
+    /// When the last requests of clients have ended, the oldest first.
+    client_ends: VecDeque<Duration>,
     last_number: u64,
 }
 
@@ -69,16 +78,25 @@ impl OpenRequests {
         id
     }
 
+    /// Notes that no client waits for a request any more.
+    pub(crate) fn release_client(&mut self, now: Duration, id: RequestId) {
+        if !self.of_clients.remove(&id) {
+            return;
+        }
+        if self.client_ends.len() == RECENT_MAX {
+            self.client_ends.pop_front();
+        }
+        self.client_ends.push_back(now);
+    }
+
     /// Ends a request that the store will not carry out any more, and returns what it may have done.
     pub(crate) fn end(&mut self, id: RequestId) -> Option<(Partition, Access)> {
-        self.of_clients.remove(&id);
         let request = self.open.remove(&id)?;
         Some((id.partition, request.access))
     }
 
     /// Keeps a write open until a time. A read ends at once.
     pub(crate) fn keep_open(&mut self, id: RequestId, until: Duration) {
-        self.of_clients.remove(&id);
         if self.open.get(&id).is_some_and(OpenRequest::is_write) {
             self.late.insert((until, id));
         } else {
@@ -97,8 +115,10 @@ impl OpenRequests {
         self.end(id)
     }
 
-    pub(crate) fn client_count(&self) -> usize {
-        self.of_clients.len()
+    /// The number of the clients' requests that are open, or have ended after a time.
+    pub(crate) fn client_count(&self, since: Duration) -> usize {
+        let earlier_count = self.client_ends.partition_point(|at| *at <= since);
+        self.of_clients.len() + self.client_ends.len() - earlier_count
     }
 
     pub(crate) fn has_writes(&self) -> bool {

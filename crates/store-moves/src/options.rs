@@ -17,8 +17,12 @@ pub struct Options {
     pub stray_pause: Duration,
     /// Pause between two checks of the marker.
     pub marker_interval: Duration,
-    /// Largest number of copies or deletions that one move has open. Each open request of a client takes one away.
+    /// Largest number of copies or deletions that one move has open. Each open or recent request of a client takes one away.
     pub concurrency_max: usize,
+    /// A client's request is recent for this time after its end.
+    pub recent_request_time: Duration,
+    /// Pause between two copies or deletions of a move, if clients leave it no concurrency.
+    pub yield_pause: Duration,
     /// Largest number of partitions in one hold.
     pub range_max: usize,
     /// Largest number of paths and keys that wait for their copy. The move is aborted above it.
@@ -35,6 +39,8 @@ impl Default for Options {
             stray_pause: Duration::from_secs(30),
             marker_interval: Duration::from_secs(1),
             concurrency_max: 16,
+            recent_request_time: Duration::from_millis(20),
+            yield_pause: Duration::from_millis(2),
             range_max: 256,
             backlog_max: 32_768,
         }

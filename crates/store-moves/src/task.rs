@@ -9,7 +9,7 @@ use crate::message::{CopyHeader, MoveId, Request, Response};
 
 /// The path of one value in a store.
 pub type Path = Arc<[u8]>;
-/// The part of a path that decides its partition.
+/// The part of a path that decides its partition, or a longer beginning of the path.
 pub type Key = Arc<[u8]>;
 
 /// Names a [`Task`].
@@ -43,6 +43,8 @@ pub enum Task {
     },
     /// Delete a path in the own store. A path that does not exist is no failure.
     Delete(Path),
+    /// Like [`Task::Delete`], but the store keeps a copy that only an operator finds.
+    SetAside(Path),
 }
 
 /// A listing, and its next page. It has at least each path that exists unchanged from its first page to its last.

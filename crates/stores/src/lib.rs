@@ -23,6 +23,6 @@ pub use error::StoreError;
 pub use link::Link;
 pub use listing::{Listing, Spool};
 pub use path::StorePath;
-pub use s3::S3Options;
-pub use store::{MARKER_DIRECTORY, Store, StoreKind, StoreOptions};
+pub use s3::{S3Options, keys_of_batch_delete};
+pub use store::{EVICTED_DIRECTORY, MARKER_DIRECTORY, Store, StoreKind, StoreOptions};
 pub use value::{Chunks, Fingerprint, Value};

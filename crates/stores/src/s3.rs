@@ -19,12 +19,17 @@ const SIGNATURE_SECONDS: u64 = 900;
 const PARTS_MAX: u64 = 10_000;
 /// The settings of a bucket that no copy carries: the query, a word that the response has if the setting is in use, and its
 /// name in messages.
-const BUCKET_SETTINGS: [(&str, &str, &str); 5] = [
+const BUCKET_SETTINGS: [(&str, &str, &str); 10] = [
     ("versioning", "<Status>", "versions"),
     ("object-lock", "<ObjectLockEnabled>", "locks"),
     ("policy", "Statement", "policy"),
     ("lifecycle", "<Rule>", "lifecycle rules"),
     ("cors", "<CORSRule>", "CORS rules"),
+    ("tagging", "<Tag>", "tags"),
+    ("encryption", "<SSEAlgorithm>", "default encryption"),
+    ("notification", "<Event>", "notifications"),
+    ("replication", "<Rule>", "replication rules"),
+    ("website", "<WebsiteConfiguration", "website"),
 ];
 /// The headers of an object that has more than a copy carries, each with its name in messages.
 const OBJECT_SETTINGS: [(&str, &str); 3] = [
@@ -32,6 +37,11 @@ const OBJECT_SETTINGS: [(&str, &str); 3] = [
     ("x-amz-object-lock-mode", "lock"),
     ("x-amz-object-lock-legal-hold", "lock"),
 ];
+/// The beginnings of the names of S3's own headers that a copy keeps.
+const KEPT_HEADERS: [&str; 3] =
+    ["x-amz-server-side-encryption", "x-amz-storage-class", "x-amz-website-redirect-location"];
+/// No store has this bucket, and no policy names it. So only credentials for all buckets learn that it is missing.
+const MISSING_BUCKET: &[u8] = b"5f0c9b7e2a41d863-missing";
 
 /// How requests to an S3 server are signed and split.
 #[derive(Clone, PartialEq, Eq)]
@@ -93,6 +103,19 @@ struct NewUpload {
     upload_id: String,
 }
 
+#[derive(Deserialize)]
+struct BatchDelete {
+    #[serde(rename = "Object")]
+    objects: Vec<Object>,
+}
+
+/// The keys in the body of a `DeleteObjects` request. `None` if it is no such document.
+#[must_use]
+pub fn keys_of_batch_delete(body: &[u8]) -> Option<Vec<String>> {
+    let batch: BatchDelete = quick_xml::de::from_reader(body).ok()?;
+    Some(batch.objects.into_iter().map(|object| object.key).collect())
+}
+
 impl S3<'_> {
     pub(crate) async fn list(&self, within: &StorePath, spool: &mut Spool) -> Result<(), StoreError> {
         if *within == StorePath::root() {
@@ -119,7 +142,9 @@ impl S3<'_> {
         if is_bucket(path) {
             return self.read_bucket(path).await;
         }
-        let Some(response) = self.send(Method::GET, path, &[]).await?.found().await? else { return Ok(None) };
+        let Some(mut response) = self.send(Method::GET, path, &[]).await?.found().await? else {
+            return Ok(None);
+        };
         for (header, what) in OBJECT_SETTINGS {
             if response.headers.get(header).is_some_and(|value| value != "0" && value != "OFF") {
                 return Err(StoreError::Uncopyable(path.clone(), what));
@@ -127,7 +152,12 @@ impl S3<'_> {
         }
         let is_kept = |name: &HeaderName| {
             [CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LANGUAGE, EXPIRES].contains(name)
+                || KEPT_HEADERS.iter().any(|start| name.as_str().starts_with(start))
         };
+        // Only some servers name the default class.
+        if response.headers.get("x-amz-storage-class").is_some_and(|class| class == "STANDARD") {
+            response.headers.remove("x-amz-storage-class");
+        }
         Value::of_response(path, response, is_kept).map(Some)
     }
 
@@ -161,7 +191,43 @@ impl S3<'_> {
         self.send(Method::DELETE, path, &[]).await?.expect_deletion().await
     }
 
+    /// Whether an object at this path would hide others from listings, or be hidden itself, if the store hides nested names.
+    pub(crate) async fn is_nested(&self, path: &StorePath) -> Result<bool, StoreError> {
+        for directory in path.collections().skip(1).filter(|directory| directory != path) {
+            let name = directory.as_bytes().strip_suffix(b"/").unwrap_or_default();
+            if self.exists(&StorePath::new(name)).await? {
+                return Ok(true);
+            }
+        }
+        if is_bucket(path) || path.has_final_slash() {
+            return Ok(false);
+        }
+        let bucket = bucket_of(path);
+        let directory = path.with_final_slash();
+        let prefix = String::from_utf8_lossy(&directory.as_bytes()[bucket.as_bytes().len() + 1..]);
+        let query = [("list-type", "2"), ("max-keys", "1"), ("prefix", &*prefix)];
+        let Some(response) = self.send(Method::GET, &bucket, &query).await?.found().await? else {
+            return Ok(false);
+        };
+        Ok(!parse::<ObjectPage>(response).await?.is_last_and_empty())
+    }
+
+    /// Whether an object exists, and the first page of its bucket lacks it.
+    pub(crate) async fn hides(&self, path: &StorePath) -> Result<bool, StoreError> {
+        let bucket = bucket_of(path);
+        let page = self.objects(&bucket, None, "1000").await?;
+        let is_listed = page.is_some_and(|page| page.paths(&bucket).any(|listed| listed == *path));
+        Ok(!is_listed && self.exists(path).await?)
+    }
+
+    /// A server lists only the buckets that the credentials have rights to, and says nothing of the others.
     async fn list_buckets(&self, spool: &mut Spool) -> Result<(), StoreError> {
+        match self.objects(&StorePath::new(MISSING_BUCKET), None, "1").await {
+            Err(StoreError::Credentials(..)) => {
+                return Err(StoreError::of_listing("the credentials must have rights to all buckets"));
+            }
+            result => result?,
+        };
         let mut token: Option<String> = None;
         loop {
             let query = Vec::from_iter(token.as_deref().map(|token| ("continuation-token", token)));
@@ -205,7 +271,7 @@ impl S3<'_> {
         }
         for (query, sign, what) in BUCKET_SETTINGS {
             let response = self.send(Method::GET, bucket, &[(query, "")]).await?;
-            if response.status == StatusCode::NOT_IMPLEMENTED {
+            if [StatusCode::NOT_IMPLEMENTED, StatusCode::METHOD_NOT_ALLOWED].contains(&response.status) {
                 continue;
             }
             let Some(response) = response.found().await? else { continue };

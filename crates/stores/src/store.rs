@@ -18,6 +18,8 @@ use crate::{command, webdav};
 
 /// The collection or bucket of the marker. Listings leave it out, and clients must not reach it.
 pub const MARKER_DIRECTORY: &str = "ringway-marker";
+/// Where a store keeps its last copies of an evicted store's values.
+pub const EVICTED_DIRECTORY: &str = "/ringway-marker/evicted";
 /// A longer value is no marker.
 const MARKER_BYTES_MAX: u64 = 1_024;
 
@@ -84,6 +86,36 @@ impl Store {
             StoreKind::WebDav => webdav::hides_dot_names(&self.client).await,
             StoreKind::S3(_) | StoreKind::Command(_) => Ok(false),
         }
+    }
+
+    /// Whether listings lack an object whose directory has the name of another object, as those of MinIO do. No move would
+    /// find such a value. The store needs its marker.
+    ///
+    /// # Errors
+    /// The store has failed.
+    pub async fn hides_nested_names(&self) -> Result<bool, StoreError> {
+        let StoreKind::S3(options) = &self.options.kind else { return Ok(false) };
+        let [_, inner] = nested_paths();
+        self.s3(options).hides(&inner).await
+    }
+
+    /// Whether an S3 object at this path would be the directory of other objects, or have an object as its directory.
+    ///
+    /// # Errors
+    /// The store has failed.
+    pub async fn is_nested(&self, path: &StorePath) -> Result<bool, StoreError> {
+        let StoreKind::S3(options) = &self.options.kind else { return Ok(false) };
+        self.s3(options).is_nested(path).await
+    }
+
+    /// Copies a value to the same path below [`EVICTED_DIRECTORY`], where clients and moves do not find it.
+    ///
+    /// # Errors
+    /// The store may lack the copy.
+    pub async fn set_aside(&self, path: &StorePath) -> Result<(), StoreError> {
+        let Some(value) = self.read(path).await? else { return Ok(()) };
+        let aside = StorePath::new(&[EVICTED_DIRECTORY.as_bytes(), path.as_bytes()].concat());
+        self.write(&aside, value).await.map(drop)
     }
 
     /// Begins to read a value. `None` if the store has none at this path.
@@ -167,6 +199,15 @@ impl Store {
     /// # Errors
     /// Like [`Self::write`].
     pub async fn write_marker(&self, text: &str) -> Result<(), StoreError> {
+        if let StoreKind::S3(_) = self.options.kind {
+            let [outer, inner] = nested_paths();
+            self.write(&outer, Value::of_bytes("-")).await?;
+            // A store that refuses such names hides none.
+            match self.write(&inner, Value::of_bytes("-")).await {
+                Ok(_) | Err(StoreError::Status { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
         self.write(&marker_path(), Value::of_bytes(text.to_owned())).await.map(drop)
     }
 
@@ -192,6 +233,11 @@ impl Store {
     fn s3<'s>(&'s self, options: &'s S3Options) -> S3<'s> {
         S3 { client: &self.client, options }
     }
+}
+
+/// Two objects that show whether listings have nested names. They come before all evicted values in a listing.
+fn nested_paths() -> [StorePath; 2] {
+    ["a", "a/b"].map(|name| StorePath::new(format!("{MARKER_DIRECTORY}/{name}").as_bytes()))
 }
 
 /// The name begins with a dot, so that the marker shows whether listings have such names.

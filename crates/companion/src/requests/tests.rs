@@ -1,6 +1,7 @@
 use super::*;
 
 const NGINX: Dialect = Dialect::WebDav { hides_dot_names: true };
+const S3: Dialect = Dialect::S3 { hides_nested_names: false };
 
 /// The plan for `METHOD TARGET`, and headers like `|name: value`, in a few words.
 fn plan(dialect: Dialect, key: &str, request: &str) -> String {
@@ -22,12 +23,15 @@ fn plan(dialect: Dialect, key: &str, request: &str) -> String {
     let access = match &request.access {
         Access::Read => "read".to_owned(),
         Access::WriteValue(path) => format!("value {}", text(path)),
+        Access::WriteValues(_) => unreachable!("a head names at most two paths"),
         Access::WriteKey(key) => format!("key {}", text(key)),
+        Access::Rename(from, to) => format!("{} to {}", text(from), text(to)),
     };
     match request.preparation {
         Preparation::None => access,
         Preparation::ExamineCollection => format!("{access}, examined"),
         Preparation::CreateCollection(path) => format!("{access}, in {}", text(&path)),
+        Preparation::ReadBatchDelete => format!("{access}, batch"),
         Preparation::Upload(step) => format!("{access}, {step:?}"),
     }
 }
@@ -71,9 +75,11 @@ fn request_within_one_key_notes_all_that_it_may_change() {
         ("PUT /users/7/a/b", "value /users/7/a/b, in /users/"),
         ("MKCOL /users/7/a", "value /users/7/a/, in /users/"),
         ("DELETE /users/7/a", "value /users/7/a, examined"),
-        ("DELETE /users/7/a|is: collection", "key /users/7"),
+        ("DELETE /users/7/a|is: collection", "key /users/7/a"),
         ("POST /users/7/a", "key /users/7"),
-        ("MOVE /users/7/a|destination: https://host:1/users/%37/b?x", "key /users/7"),
+        ("MOVE /users/7/a|destination: https://host:1/users/%37/b?x", "/users/7/a to /users/7/b"),
+        ("COPY /users/7/a/|destination: /users/7/b/", "key /users/7/b"),
+        ("MOVE /users/7/a|destination: /users/7/b|destination: /users/7/c", "key /users/7"),
         ("MOVE /users/7/a|destination: /users/70/b", "501"),
         ("MOVE /users/7/a|destination: /users/7/b|destination: /users/8/b", "501"),
         ("MOVE /users/7/a|destination: /users/7/../8/b", "400"),
@@ -95,6 +101,7 @@ fn write_that_no_move_could_carry_is_refused() {
     check(NGINX, "/{id}/**", &table);
     check(Dialect::WebDav { hides_dot_names: false }, "/{path...}", &[("PUT /.a", "value /.a")]);
     check(Dialect::Plain, "/{path...}", &[("PUT /a%0Ab", "501"), ("PUT /a/.b", "value /a/.b")]);
+    check(Dialect::Plain, "/{id}/**", &[("MKCOL /7/a", "501"), ("PROPFIND /7/", "501")]);
 }
 
 #[test]
@@ -109,9 +116,7 @@ fn marker_is_unreachable_in_every_spelling() {
         "/a/../ringway-marker/.id",
         "/a/%2e%2e/ringway-marker/.id",
     ];
-    for (dialect, key) in
-        [(NGINX, "/{path...}"), (Dialect::Plain, "/{path...}"), (Dialect::S3, "/{bucket}/**")]
-    {
+    for (dialect, key) in [(NGINX, "/{path...}"), (Dialect::Plain, "/{path...}"), (S3, "/{bucket}/**")] {
         for method in ["GET", "PUT", "DELETE"] {
             for path in paths {
                 let plan = plan(dialect, key, &format!("{method} {path}"));
@@ -129,13 +134,29 @@ fn marker_is_unreachable_in_every_spelling() {
 }
 
 #[test]
+fn batch_delete_notes_exactly_its_objects() {
+    let access = |keys: &[&str]| {
+        let objects = Vec::from_iter(keys.iter().map(|key| format!("\n <Object><Key>{key}</Key></Object>")));
+        let body = format!("<Delete xmlns='urn:s3'><Quiet>true</Quiet>{}</Delete>", objects.concat());
+        access_of_batch_delete(b"/b", body.as_bytes())
+    };
+    let paths = ["/b/a/b", "/b/ x & y ", "/b/<ü>\r"].map(|path| path.as_bytes().into());
+    assert_eq!(
+        access(&["a/b", " x &amp; y ", "<![CDATA[<ü>]]>&#13;"]),
+        Ok(Access::WriteValues(paths.into()))
+    );
+    assert_eq!(access(&["a", "x/../a"]), Ok(Access::WriteKey(b"/b"[..].into())));
+    assert_eq!(access(&["<a"]).unwrap_err().status, 400);
+}
+
+#[test]
 fn s3_request_stays_within_its_bucket() {
     let table = [
         ("GET /", "501"),
         ("GET /b?list-type=2", "read"),
         ("PUT /b/", "value /b"),
         ("DELETE /b", "key /b"),
-        ("POST /b?delete", "key /b"),
+        ("POST /b?delete", "key /b, batch"),
         ("PUT /b/dir/", "value /b/dir/"),
         ("PUT /b/a//c", "value /b/a//c"),
         ("POST /b/a?uploads", "value /b/a, Begin"),
@@ -150,6 +171,17 @@ fn s3_request_stays_within_its_bucket() {
         ("PUT /b/a|x-amz-acl: private", "value /b/a"),
         ("PUT /b/a|x-amz-acl: public-read", "501"),
         ("PUT /b/a?acl", "501"),
+        ("PUT /b?versioning=", "501"),
+        ("PUT /b/?analytics&id=1", "501"),
+        ("DELETE /b?tagging", "key /b"),
+        ("PUT /b|x-amz-bucket-object-lock-enabled: false", "value /b"),
+        ("PUT /b|x-amz-bucket-object-lock-enabled: True", "501"),
+        ("PUT /b/a?x-id=PutObject&X-Amz-Meta-Note=&Expires=1", "value /b/a"),
+        ("POST /b/a?uploads|x-amz-tagging: a=b", "501"),
+        ("PUT /b/a?X-Amz-Grant-Read=id%3D1", "501"),
+        ("PUT /b/n/.uploads/a", "501"),
+        ("PUT /b/n.versions/a", "501"),
+        ("PUT /b.versions/a.versions", "value /b.versions/a.versions"),
     ];
-    check(Dialect::S3, "/{bucket}/**", &table);
+    check(S3, "/{bucket}/**", &table);
 }

@@ -62,6 +62,8 @@ pub(super) struct Audit {
     pub(super) open_requests: BTreeMap<u64, Duration>,
     /// When a target has stored the claim of each switched partition.
     pub(super) taken_at: BTreeMap<(MoveId, Partition), Duration>,
+    /// The switched partitions whose cleanup has begun after the loss of their target.
+    last_copies: BTreeSet<(MoveId, Partition)>,
     pub(super) inherited_count: usize,
     /// The operations that a store has carried out.
     history: Vec<(Path, Op)>,
@@ -162,7 +164,13 @@ impl World {
         let ledger = self.machines[machine].directory.ledger.clone().unwrap_or_default();
         for partition in partitions.iter() {
             let Some(&Transit::Taken { target, move_id }) = ledger.transits.get(partition) else { continue };
+            let is_lost =
+                |it: Destruction| store_id(it.machine) == target && it.at + MARKER_AGE_MAX < self.now;
+            let is_last_copy = self.audit.destruction.is_some_and(is_lost);
             if self.view.1.gone.contains(&target) {
+                if is_last_copy {
+                    self.audit.last_copies.insert((move_id, *partition));
+                }
                 continue;
             }
             if self
@@ -173,11 +181,21 @@ impl World {
             {
                 self.violate(Invariant::CleanupDelay, format!("{machine} deletes {partition:?} too early"));
             }
-            let is_lost =
-                |it: Destruction| store_id(it.machine) == target && it.at + MARKER_AGE_MAX < self.now;
-            if self.audit.destruction.is_some_and(is_lost) {
+            if is_last_copy {
                 self.violate(Invariant::Marker, format!("{machine} deletes the last copy of {partition:?}"));
             }
+        }
+    }
+
+    /// Checks a deletion that keeps no copy.
+    pub(super) fn check_destruction(&mut self, machine: usize, path: &Path) {
+        let partition = partition_of(path);
+        let ledger = self.machines[machine].directory.ledger.as_ref();
+        if let Some(&Transit::Taken { move_id, .. }) =
+            ledger.and_then(|ledger| ledger.transits.get(&partition))
+            && self.audit.last_copies.contains(&(move_id, partition))
+        {
+            self.violate(Invariant::Marker, format!("{machine} destroys the last copy of {path:?}"));
         }
     }
 

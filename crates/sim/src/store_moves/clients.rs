@@ -34,9 +34,12 @@ impl World {
     pub(super) fn send_request(&mut self) {
         let key = self.rng.below(KEYS.into()) as u8;
         let path = Path::from([key, self.rng.below(NAMES.into()) as u8]);
-        let (access, paths) = match self.rng.below(10) {
-            0..5 => (Access::Read, vec![path]),
-            5..9 => (Access::WriteValue(path.clone()), vec![path]),
+        let other = Path::from([key, (path[1] + 1) % NAMES]);
+        let (access, paths) = match self.rng.below(20) {
+            0..10 => (Access::Read, vec![path]),
+            10..17 => (Access::WriteValue(path.clone()), vec![path]),
+            17 => (Access::WriteValues(vec![path.clone(), other.clone()]), vec![path, other]),
+            18 => (Access::Rename(path.clone(), other.clone()), vec![path, other]),
             _ => (Access::WriteKey([key].into()), client_paths().filter(|path| path[0] == key).collect()),
         };
         let number = self.next_number();

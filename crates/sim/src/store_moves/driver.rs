@@ -169,6 +169,9 @@ impl World {
         let finish = move |world: &mut Self, result: Result<Result<TaskResult, Problem>, Outcome>| {
             world.finish(id, task, result.unwrap_or_else(|_| Err(failure("the store"))));
         };
+        if let Task::Delete(path) = &work {
+            self.check_destruction(machine, path);
+        }
         match work {
             Task::Call(to, request) => self.call(id, task, machine_of(to), request),
             Task::CheckMarker => {
@@ -196,7 +199,7 @@ impl World {
                 self.process(id).expect("the process runs").unsynced.insert((journal, path.clone()));
                 self.copy(id, task, machine_of(target), header, path);
             }
-            Task::Delete(path) => {
+            Task::Delete(path) | Task::SetAside(path) => {
                 self.may_strike(machine, SAVE_TIME_MAX);
                 let delete = move |world: &mut Self| {
                     world.check_deletion(machine, &path);
@@ -209,22 +212,28 @@ impl World {
     }
 
     fn call(&mut self, id: ProcessId, task: TaskId, to: usize, request: Request) {
+        let mut delay_max = Duration::ZERO;
         match request {
             Request::Verify(Some(_)) => self.audit.note_hold([id.machine, to], self.now),
             Request::Take(..) => {
                 self.may_strike(to, SAVE_TIME_MAX);
                 self.may_strike(id.machine, Duration::ZERO);
+                // The source's next process may then overtake this request.
+                if self.strike_rate > 0.0 && self.happens(0.2) {
+                    delay_max = CALL_TIMEOUT;
+                }
             }
             _ => {}
         }
         self.after(CALL_TIMEOUT, move |world| world.finish(id, task, Err(failure("the companion"))));
-        self.send(id.machine, to, move |world| {
+        let receive = move |world: &mut Self| {
             let call = CallId(world.next_number());
             let Some(process) = &mut world.machines[to].process else { return };
             process.callers.insert(call, (id, task));
             let receiver = process.id;
             world.input(receiver, Input::Request(call, store_id(id.machine), request));
-        });
+        };
+        self.within(delay_max, move |world| world.send(id.machine, to, receive));
     }
 
     fn list_journal(&mut self, id: ProcessId, task: TaskId, journal: MoveId, listing: &Listing) {

@@ -104,17 +104,22 @@ impl Backlog {
 
     /// Begins the copy of a path. With `only`, the path is in one of these partitions.
     pub(super) fn begin_copy(&mut self, io: &mut Io, only: Option<&BTreeSet<Partition>>) -> Option<NextCopy> {
-        let later = self.waiting.range((Bound::Excluded(self.last_turn), Bound::Unbounded));
-        let mut turns = later.chain(self.waiting.range(..=self.last_turn));
-        let copy = turns.find_map(|&partition| {
+        let begin = |&partition: &Partition| {
             let PartitionBacklog { paths, copying, fence, copy_at } = self.partitions.get_mut(&partition)?;
-            if only.is_some_and(|only| !only.contains(&partition)) || !io.is_due(*copy_at) {
+            if !io.is_due(*copy_at) {
                 return None;
             }
             let path = paths.take_first(|path| !copying.contains(path))?;
             copying.insert(path.clone());
             Some(NextCopy { partition, path, fence: *fence })
-        })?;
+        };
+        let copy = match only {
+            Some(only) => only.intersection(&self.waiting).find_map(begin)?,
+            None => {
+                let later = self.waiting.range((Bound::Excluded(self.last_turn), Bound::Unbounded));
+                later.chain(self.waiting.range(..=self.last_turn)).find_map(begin)?
+            }
+        };
         self.path_count -= 1;
         self.last_turn = copy.partition;
         if self.paths_waiting_in(copy.partition) == 0 {

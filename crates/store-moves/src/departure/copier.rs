@@ -12,6 +12,7 @@ use crate::io::Lister;
 use crate::message::{CopyHeader, Problem};
 use crate::mover::Progress;
 use crate::open_requests::Access;
+use crate::pace::Pace;
 use crate::task::{Listing, Path, Scope, Task, TaskId, TaskResult};
 
 /// A further page is listed only while the backlog is below this part of its limit. The rest is for the clients' writes.
@@ -24,22 +25,41 @@ pub(super) struct Copier {
     /// The listing of all partitions, and later that of one key.
     lister: Option<Lister>,
     copies: BTreeMap<TaskId, (Partition, Path)>,
+    pace: Pace,
+    /// Each path that a client adds to the backlog allows a copy beyond the pace. So a move that yields still gains ground.
+    extra_copies: usize,
 }
 
 impl Copier {
     pub(super) fn new(route: Route, partitions: &BTreeSet<Partition>) -> Self {
         let scope = Scope::Partitions(Arc::new(partitions.clone()));
         let lister = Lister::new(Listing { journal: None, scope, cursor: None });
-        Self { route, backlog: Backlog::new(partitions), lister: Some(lister), copies: BTreeMap::new() }
+        Self {
+            route,
+            backlog: Backlog::new(partitions),
+            lister: Some(lister),
+            copies: BTreeMap::new(),
+            pace: Pace::default(),
+            extra_copies: 0,
+        }
     }
 
     /// Notes a write that has ended. A copy that has begun before its end may lack it.
     pub(super) fn note(&mut self, partition: Partition, access: Access) {
+        let count_before = self.backlog.path_count();
         match access {
             Access::Read => {}
             Access::WriteValue(path) => self.backlog.add_path(partition, path),
+            Access::WriteValues(paths) => {
+                paths.into_iter().for_each(|path| self.backlog.add_path(partition, path))
+            }
             Access::WriteKey(key) => self.backlog.add_key(partition, key),
+            Access::Rename(from, to) => {
+                self.backlog.add_key(partition, from);
+                self.backlog.add_key(partition, to);
+            }
         }
+        self.extra_copies += self.backlog.path_count() - count_before;
     }
 
     pub(super) fn has_listed_store(&self) -> bool {
@@ -79,7 +99,11 @@ impl Copier {
             let open = self.copies.values().filter(|(partition, _)| held.contains(partition)).count();
             self.begin_some(context, context.options.concurrency_max.saturating_sub(open), Some(held));
         }
-        self.begin_some(context, context.concurrency().saturating_sub(self.copies.len()), None);
+        let room = self.pace.room(context, self.copies.len());
+        self.begin_some(context, room, None);
+        let extra = self.extra_copies.min(context.options.concurrency_max.saturating_sub(self.copies.len()));
+        self.extra_copies -= extra;
+        self.begin_some(context, extra, None);
     }
 
     fn begin_some(&mut self, context: &mut Context, count: usize, only: Option<&BTreeSet<Partition>>) {
@@ -106,6 +130,7 @@ impl Copier {
         };
         let (partition, path) = self.copies.remove(&task).expect("the task is a copy");
         self.backlog.finish_copy(partition, &path);
+        self.pace.note_end(context);
         match result {
             Ok(TaskResult::Copied { bytes: Some(bytes) }) => {
                 progress.values_copied += 1;

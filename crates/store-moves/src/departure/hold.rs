@@ -14,7 +14,7 @@ use crate::task::Task;
 
 /// Largest number of waiting paths in a range at the beginning of its hold. Requests wait for their copies.
 const HELD_PATHS_MAX: usize = 8;
-/// The pause after a search that has found no partition to hold is this part of a hold's step.
+/// The pause after a search that has found no full range is this part of a hold's step. Each switch costs two syncs.
 const SEARCH_PAUSE_DIVISOR: u32 = 8;
 /// Stores that are always slow must still switch, at the cost of longer holds.
 const MARKER_DOUBLINGS_MAX: u32 = 3;
@@ -24,9 +24,11 @@ pub(super) struct Holder {
     hold: Option<Hold>,
     /// No hold begins before this time.
     next_at: Duration,
+    /// The number of paths that waited at the last search for a range.
+    paths_at_last_search: usize,
     /// How often the time for the markers has doubled, because slow stores have missed it.
     marker_doublings: u32,
-    /// The partitions whose last hold has failed, with the time for the next one.
+    /// The partitions that open writes have kept back, with the time for their next hold.
     postponed: BTreeMap<Partition, Duration>,
 }
 
@@ -39,13 +41,18 @@ struct Hold {
     markers: Option<Checks>,
 }
 
-pub(super) fn has_little_to_copy(copier: &Copier, partition: Partition) -> bool {
+fn has_little_to_copy(copier: &Copier, partition: Partition) -> bool {
     copier.has_listed(partition) && copier.backlog.paths_waiting_in(partition) <= HELD_PATHS_MAX
 }
 
 impl Holder {
     pub(super) fn range(&self) -> Option<&BTreeSet<Partition>> {
         self.hold.as_ref().map(|hold| &hold.range)
+    }
+
+    /// Whether writes have kept a partition back that is otherwise ready.
+    pub(super) fn is_kept_back(&self, copier: &Copier, partition: Partition) -> bool {
+        self.postponed.contains_key(&partition) && has_little_to_copy(copier, partition)
     }
 
     /// Holds the next partitions that have nothing to list, little to copy, and no long write.
@@ -82,10 +89,23 @@ impl Holder {
                 break;
             }
         }
-        if range.is_empty() {
+        let paths_left = copier.backlog.path_count();
+        let is_gaining = paths_left > 0 && paths_left < self.paths_at_last_search;
+        self.paths_at_last_search = paths_left;
+        if range.len() < context.options.range_max {
             self.next_at = now + step_time / SEARCH_PAUSE_DIVISOR;
             context.io.is_due(self.next_at);
-            return partitions.iter().find(has_long_write).map_or(Ok(()), |it| Err(Problem::OpenWrites(*it)));
+            // The range will grow, and then needs fewer switches.
+            if is_gaining {
+                return Ok(());
+            }
+        }
+        if range.is_empty() {
+            let kept_back = Vec::from_iter(partitions.iter().filter(has_long_write).copied());
+            for partition in &kept_back {
+                self.postponed.entry(*partition).or_insert(now);
+            }
+            return kept_back.first().map_or(Ok(()), |it| Err(Problem::OpenWrites(*it)));
         }
         self.hold = Some(Hold { range, until: now + step_time, markers: None });
         Ok(())

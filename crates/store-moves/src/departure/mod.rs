@@ -5,6 +5,7 @@ mod copier;
 mod hold;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use ringway_topology::{Partition, StoreId};
 
@@ -18,6 +19,8 @@ use crate::message::{MoveId, Problem, Request, Response, Ticket};
 use crate::mover::Progress;
 use crate::open_requests::Access;
 use crate::task::{Task, TaskResult};
+
+const FIRST_BUSY_PAUSE: Duration = Duration::from_millis(10);
 
 /// Identifies a prepared move at both of its ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,6 +39,8 @@ pub(crate) struct Departure {
     /// The last failure, until a step succeeds.
     pub(crate) problem: Option<Problem>,
     prepare: Repeated,
+    /// A small target is prepared soon, so the first pauses between the requests are short.
+    busy_pause: Duration,
     /// `None` until the target is prepared.
     transfer: Option<Transfer>,
 }
@@ -45,11 +50,20 @@ struct Transfer {
     route: Route,
     copier: Copier,
     holder: Holder,
+    has_switched: bool,
 }
 
 impl Departure {
     pub(crate) fn new(id: MoveId, target: StoreId, partitions: BTreeSet<Partition>) -> Self {
-        Self { id, target, partitions, problem: None, prepare: Repeated::default(), transfer: None }
+        Self {
+            id,
+            target,
+            partitions,
+            problem: None,
+            prepare: Repeated::default(),
+            busy_pause: FIRST_BUSY_PAUSE,
+            transfer: None,
+        }
     }
 
     /// Whether the move has a ticket, without which it switches nothing.
@@ -65,10 +79,15 @@ impl Departure {
     }
 
     pub(crate) fn is_about_to_switch(&self, partition: Partition) -> bool {
-        let is_copied = |transfer: &Transfer| hold::has_little_to_copy(&transfer.copier, partition);
+        let is_kept_back = |transfer: &Transfer| transfer.holder.is_kept_back(&transfer.copier, partition);
         matches!(self.problem, None | Some(Problem::OpenWrites(_)))
             && self.partitions.contains(&partition)
-            && self.transfer.as_ref().is_some_and(is_copied)
+            && self.transfer.as_ref().is_some_and(is_kept_back)
+    }
+
+    /// Whether the move has switched partitions, and fails with the rest.
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.problem.is_some() && self.transfer.as_ref().is_some_and(|transfer| transfer.has_switched)
     }
 
     pub(crate) fn paths_waiting(&self) -> usize {
@@ -124,12 +143,15 @@ impl Departure {
             return Ok(());
         }
         let request = || Task::Call(self.target, Request::Prepare(self.id, self.partitions.clone()));
-        if let Some(TaskResult::Response(Response::Prepared(ticket))) =
-            self.prepare.poll(&mut context.io, request).transpose()?
-        {
+        let result = self.prepare.poll(&mut context.io, request);
+        if result == Some(Err(Problem::Busy)) {
+            self.busy_pause = self.busy_pause.saturating_mul(2);
+            self.prepare.next_at = self.prepare.next_at.min(context.io.now.saturating_add(self.busy_pause));
+        }
+        if let Some(TaskResult::Response(Response::Prepared(ticket))) = result.transpose()? {
             let route = Route { target: self.target, move_id: self.id, ticket };
             let copier = Copier::new(route, &self.partitions);
-            self.transfer = Some(Transfer { route, copier, holder: Holder::default() });
+            self.transfer = Some(Transfer { route, copier, holder: Holder::default(), has_switched: false });
             self.problem = None;
         }
         Ok(())
@@ -141,7 +163,9 @@ impl Departure {
         handovers: &mut Handovers,
         progress: &mut Progress,
     ) -> Result<(), Problem> {
-        let Some(Transfer { route, copier, holder }) = &mut self.transfer else { return Ok(()) };
+        let Some(Transfer { route, copier, holder, has_switched }) = &mut self.transfer else {
+            return Ok(());
+        };
         copier.take_results(context, progress)?;
         if copier.backlog.len() > context.options.backlog_max {
             return Err(Problem::TooManyWrites);
@@ -154,6 +178,7 @@ impl Departure {
             handovers.add(*route, partition);
             copier.backlog.remove(partition);
             self.partitions.remove(&partition);
+            *has_switched = true;
             self.problem = None;
         }
         if context.view.is_paused {

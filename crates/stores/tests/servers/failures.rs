@@ -157,6 +157,48 @@ async fn s3_listing_fails_if_a_page_leads_nowhere() {
 }
 
 #[tokio::test]
+async fn s3_listing_fails_if_the_credentials_lack_rights_to_some_buckets() {
+    let respond = |head: &str| match head.starts_with("GET /?") {
+        true => response(200, "", "<ListAllMyBucketsResult><Buckets></Buckets></ListAllMyBucketsResult>"),
+        false => response(403, "", ""),
+    };
+    let error = listed(&scripted(s3_kind("secret"), respond).await, "/").await.unwrap_err();
+    assert!(error.to_string().contains("rights to all buckets"), "{error}");
+}
+
+#[tokio::test]
+async fn s3_store_that_hides_nested_names_is_noticed_and_so_are_such_names() {
+    // The store has `a` and `a/b` beside its marker, and `/files/logs` and `/files/dir/x`.
+    let respond = |head: &str| {
+        let target = head.split(' ').nth(1).unwrap();
+        let page = |contents| {
+            format!("<ListBucketResult><IsTruncated>false</IsTruncated>{contents}</ListBucketResult>")
+        };
+        match target.split_once('?').unwrap().0 {
+            "/ringway-marker" => response(200, "", &page("<Contents><Key>a</Key></Contents>")),
+            "/files" if target.contains("prefix=dir%2F&") => {
+                response(200, "", &page("<Contents><Key>dir/x</Key></Contents>"))
+            }
+            "/files" => response(200, "", &page("")),
+            "/ringway-marker/a/b" | "/files/logs" => response(200, "", ""),
+            _ => response(404, "", ""),
+        }
+    };
+    let store = scripted(s3_kind("secret"), respond).await;
+    assert!(store.hides_nested_names().await.unwrap());
+    for (name, is_nested) in [
+        ("logs/2027/a", true),
+        ("logs/a", true),
+        ("dir", true),
+        ("logs", false),
+        ("dir/y", false),
+        ("dir/", false),
+    ] {
+        assert_eq!(store.is_nested(&path(&format!("/files/{name}"))).await.unwrap(), is_nested, "{name}");
+    }
+}
+
+#[tokio::test]
 async fn command_must_succeed_and_print_the_marker() {
     let marker = "echo ringway-marker/.id";
     let store = with_command(&format!("{marker}; printf './d/a\\n\\nd/\\n/d/b c\\nd/last'"));

@@ -200,6 +200,7 @@ async fn seaweedfs_keeps_metadata_and_what_no_copy_carries_is_named() {
         ("content-encoding", "br"),
         ("cache-control", "no-cache"),
         ("x-amz-meta-by", "a b"),
+        ("x-amz-server-side-encryption", "AES256"),
     ];
     let mut value = Value::of_bytes("1,2");
     for (name, text) in metadata {
@@ -215,9 +216,19 @@ async fn seaweedfs_keeps_metadata_and_what_no_copy_carries_is_named() {
         "/files?versioning=",
         "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>",
     );
-    for (name, what) in
-        [("/files/report", "tags"), ("/files", "versions"), ("/files/a/../report", "dot segments")]
-    {
+    let encryption = "<ServerSideEncryptionConfiguration><Rule><ApplyServerSideEncryptionByDefault><SSEAlgorithm>AES256\
+                      </SSEAlgorithm></ApplyServerSideEncryptionByDefault></Rule></ServerSideEncryptionConfiguration>";
+    for (bucket, query, body) in [("/tagged", "tagging", tags), ("/encrypted", "encryption", encryption)] {
+        server.put_with_curl(bucket, "");
+        server.put_with_curl(&format!("{bucket}?{query}="), body);
+    }
+    for (name, what) in [
+        ("/files/report", "tags"),
+        ("/files", "versions"),
+        ("/tagged", "tags"),
+        ("/encrypted", "default encryption"),
+        ("/files/a/../report", "dot segments"),
+    ] {
         let error = store.read(&path(name)).await.unwrap_err();
         assert_eq!(error.to_string(), format!("no copy can carry the {what} of {name}"));
     }
