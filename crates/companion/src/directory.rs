@@ -5,11 +5,14 @@
 //! | `store-ledger` | format 1: the store's id, the founding, the key, the claims, the transits, and a checksum |
 //! | `store-stopped` | exists while no process runs, if the last one has left no write open |
 //! | `store-journals/MOVE` | each path that a move has copied, percent-encoded, on a line |
-//! | `store-reserve` | zeros, which make room for the other files when a store has filled their disk |
+//!
+//! The file of the ledger has two slots of a fixed size, each with a length and the ledger. They are overwritten in turn, so
+//! a save needs no free space. A store that has filled the disk could not be drained otherwise.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::fs::{self, File};
-use std::io::{self, BufWriter, ErrorKind, Write as _};
+use std::io::{self, Write as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -24,17 +27,16 @@ use crate::wire::{self, Reader};
 
 const LEDGER_FILE: &str = "store-ledger";
 const STOPPED_FILE: &str = "store-stopped";
-const RESERVE_FILE: &str = "store-reserve";
-/// The longest ledger has a third of this size.
-const RESERVE_BYTES: u64 = 4 << 20;
+/// The longest ledger has half of this size.
+const SLOT_BYTES: usize = 2 << 20;
 const JOURNALS: &str = "store-journals";
 const LEDGER_START: &[u8] = b"ringway store ledger 1\n";
 
 #[derive(Debug)]
 pub(crate) struct Directory {
     path: PathBuf,
-    /// Every journal. Those of earlier processes have no writer.
-    journals: Mutex<BTreeMap<MoveId, Option<BufWriter<File>>>>,
+    /// Every journal. Those of earlier processes have no open file.
+    journals: Mutex<BTreeMap<MoveId, Option<File>>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,33 +66,38 @@ impl Directory {
                 "{LEDGER_FILE} is damaged ({cause}); delete that file, and the other companions restore it"
             ))
         };
-        LedgerFile::decode(&bytes).map(Some).map_err(damaged)
+        let (first, second) = bytes.split_at(bytes.len() / 2);
+        read_slot(first).or_else(|_| read_slot(second)).map(Some).map_err(damaged)
     }
 
     /// Syncs the journals, and then replaces the ledger. After a crash, the old or the new one is there.
     pub(crate) fn save(&self, ledger: &LedgerFile) -> io::Result<()> {
-        self.with_reserve(|| self.replace_ledger(ledger))?;
-        if let Err(error) = self.fill_reserve() {
-            tracing::debug!(%error, "--dir has no whole reserve");
-        }
-        Ok(())
-    }
-
-    fn replace_ledger(&self, ledger: &LedgerFile) -> io::Result<()> {
-        let mut journals = Vec::new();
-        for writer in self.journals().values_mut().flatten() {
-            writer.flush()?;
-            journals.push(writer.get_ref().try_clone()?);
-        }
+        let journals: io::Result<Vec<_>> = self.journals().values().flatten().map(File::try_clone).collect();
+        let journals = journals?;
         if !journals.is_empty() {
             journals.iter().try_for_each(File::sync_data)?;
             File::open(self.path.join(JOURNALS))?.sync_all()?;
         }
-        let temporary = self.path.join(LEDGER_FILE).with_extension("new");
+        let encoded = ledger.encode();
+        let mut slot = [&(encoded.len() as u32).to_be_bytes(), &encoded[..]].concat();
+        assert!(
+            slot.len() <= SLOT_BYTES,
+            "a ledger has at most one claim and one transit for each partition"
+        );
+        let path = self.path.join(LEDGER_FILE);
+        if let Some(file) = unless_missing(File::options().write(true).open(&path))? {
+            for offset in [0, SLOT_BYTES as u64] {
+                file.write_all_at(&slot, offset)?;
+                file.sync_data()?;
+            }
+            return Ok(());
+        }
+        slot.resize(SLOT_BYTES, 0);
+        let temporary = path.with_extension("new");
         let mut file = File::create(&temporary)?;
-        file.write_all(&ledger.encode())?;
+        file.write_all(&slot.repeat(2))?;
         file.sync_all()?;
-        fs::rename(temporary, self.path.join(LEDGER_FILE))?;
+        fs::rename(temporary, path)?;
         self.sync()
     }
 
@@ -110,26 +117,25 @@ impl Directory {
         fs::write(self.path.join(STOPPED_FILE), "")
     }
 
+    /// Has no buffer, so that a full disk fails this copy and no later save.
     pub(crate) fn append(&self, journal: MoveId, path: &StorePath) -> io::Result<()> {
-        self.with_reserve(|| self.write_line(journal, path))
-    }
-
-    fn write_line(&self, journal: MoveId, path: &StorePath) -> io::Result<()> {
         let mut journals = self.journals();
-        let writer = match journals.entry(journal) {
+        let file = match journals.entry(journal) {
             Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(Some(BufWriter::new(File::create(self.path_of(journal))?))),
+            Entry::Vacant(entry) => entry.insert(Some(File::create(self.path_of(journal))?)),
         };
-        let writer = writer.as_mut().expect("a move ends with its process");
-        // One write, so that a failure leaves no half line in front of the next one.
-        writer.write_all(format!("{path}\n").as_bytes())
+        let file = file.as_ref().expect("a move ends with its process");
+        let length = file.metadata()?.len();
+        if let Err(error) = file.write_all_at(format!("{path}\n").as_bytes(), length) {
+            // Half a line would spoil the next one.
+            file.set_len(length)?;
+            return Err(error);
+        }
+        Ok(())
     }
 
     /// `None` if the move has copied nothing.
     pub(crate) fn read_journal(&self, journal: MoveId) -> io::Result<Option<File>> {
-        if let Some(Some(writer)) = self.journals().get_mut(&journal) {
-            self.with_reserve(|| writer.flush())?;
-        }
         unless_missing(File::open(self.path_of(journal)))
     }
 
@@ -142,28 +148,11 @@ impl Directory {
         fs::remove_file(self.path_of(journal))
     }
 
-    /// Repeats a write to a full disk in the space of the reserve. Without its ledger, a full store could not be drained.
-    fn with_reserve(&self, mut write: impl FnMut() -> io::Result<()>) -> io::Result<()> {
-        match write() {
-            Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
-                unless_missing(fs::remove_file(self.path.join(RESERVE_FILE)))?;
-                write()
-            }
-            result => result,
-        }
-    }
-
-    fn fill_reserve(&self) -> io::Result<()> {
-        let mut file = File::options().create(true).append(true).open(self.path.join(RESERVE_FILE))?;
-        let missing_bytes = RESERVE_BYTES.saturating_sub(file.metadata()?.len());
-        file.write_all(&vec![0; missing_bytes as usize])
-    }
-
     fn path_of(&self, journal: MoveId) -> PathBuf {
         self.path.join(JOURNALS).join(format!("{:016x}", journal.0))
     }
 
-    fn journals(&self) -> MutexGuard<'_, BTreeMap<MoveId, Option<BufWriter<File>>>> {
+    fn journals(&self) -> MutexGuard<'_, BTreeMap<MoveId, Option<File>>> {
         self.journals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -211,6 +200,11 @@ impl LedgerFile {
             ledger: Ledger { claims, transits: transits.into_iter().collect() },
         })
     }
+}
+
+fn read_slot(slot: &[u8]) -> Result<LedgerFile, &'static str> {
+    let (length, rest) = slot.split_first_chunk().ok_or("it is cut short")?;
+    LedgerFile::decode(rest.get(..u32::from_be_bytes(*length) as usize).ok_or("it is cut short")?)
 }
 
 fn put_transit(out: &mut Vec<u8>, transit: Transit) {
@@ -286,6 +280,29 @@ mod tests {
                 LedgerFile::decode(&changed).is_err() && LedgerFile::decode(&bytes[..at]).is_err(),
                 "byte {at}"
             );
+        }
+    }
+
+    #[test]
+    fn save_keeps_the_size_of_the_file_and_either_slot_suffices() {
+        let path = tempfile::tempdir().unwrap();
+        let directory = Directory::open(path.path()).unwrap();
+        directory.save(&ledger_file()).unwrap();
+        let mut longest = ledger_file();
+        let transit = longest.ledger.transits[&Partition(1)];
+        longest.ledger = Ledger::founded(&Vec::from_iter((0..16_384).map(StoreId)));
+        longest.ledger.transits = (0..16_384).map(|at| (Partition(at), transit)).collect();
+        directory.save(&longest).unwrap();
+        let file = path.path().join(LEDGER_FILE);
+        let bytes = fs::read(&file).unwrap();
+        assert_eq!(bytes.len(), 2 * SLOT_BYTES);
+        for (damaged, is_read) in
+            [(&[50][..], true), (&[SLOT_BYTES + 50], true), (&[50, SLOT_BYTES + 50], false)]
+        {
+            let mut changed = bytes.clone();
+            damaged.iter().for_each(|at| changed[*at] ^= 1);
+            fs::write(&file, changed).unwrap();
+            assert_eq!(directory.read_ledger().is_ok_and(|read| read.as_ref() == Some(&longest)), is_read);
         }
     }
 

@@ -132,7 +132,14 @@ pub(crate) async fn create_collections(client: &Client, path: &StorePath) -> Res
 
 /// What the store has under this name: its path ends with `/` exactly if it is a collection.
 pub(crate) async fn find(client: &Client, path: &StorePath) -> Result<Option<StorePath>, StoreError> {
-    let Some(mut resources) = Multistatus::ask(client, path, "0").await? else { return Ok(None) };
+    let resources = match Multistatus::ask(client, path, "0").await {
+        // A server may redirect to a collection's name with its final `/` (RFC 4918 §5.2), as Apache does.
+        Err(StoreError::Status { status, .. }) if status.is_redirection() && !path.has_final_slash() => {
+            Multistatus::ask(client, &path.with_final_slash(), "0").await?
+        }
+        result => result?,
+    };
+    let Some(mut resources) = resources else { return Ok(None) };
     let found = resources.next().await?;
     while resources.next().await?.is_some() {}
     match found {

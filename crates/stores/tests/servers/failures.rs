@@ -143,6 +143,15 @@ async fn webdav_listing_takes_urls_and_entities_and_fails_without_its_end() {
 }
 
 #[tokio::test]
+async fn redirect_to_the_final_slash_names_a_collection() {
+    let respond = |head: &str| match head.starts_with("PROPFIND /a/ ") {
+        true => response(207, "", &format!("<multistatus>{}</multistatus>", member("/a/", "<collection/>"))),
+        false => response(301, "location: /a/\r\n", ""),
+    };
+    assert!(scripted(StoreKind::WebDav, respond).await.is_collection(&path("/a")).await.unwrap());
+}
+
+#[tokio::test]
 async fn s3_listing_fails_if_a_page_leads_nowhere() {
     for page in [
         "<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>",
