@@ -43,7 +43,7 @@ pub(crate) fn run() -> Result<ExitCode> {
     Ok(if all_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Lints the Python in examples/, and checks its types.
+/// Lints the Python of the examples and of the long runs with stores, and checks the examples' types.
 fn python() -> Result<()> {
     tools::install_missing(&[tools::GIT])?;
     tools::install_missing(&tools::PYTHON_LINTERS)?;
@@ -52,7 +52,7 @@ fn python() -> Result<()> {
     let files: Vec<&str> = listing.lines().collect();
     // E402 forbids imports after code, and a script extends `sys.path` before it imports the shared module.
     let flake8 = ["-m", "flake8", "--max-line-length=120", "--per-file-ignores=examples/*/run:E402"];
-    check(tools::SYSTEM_PYTHON, &[&flake8[..], &files[..]].concat())?;
+    check(tools::SYSTEM_PYTHON, &[&flake8[..], &files[..], &["tests/clients/store_moves"]].concat())?;
     // One file at a time, because mypy refuses several scripts with the same name.
     for file in files {
         let mut mypy = run::command(tools::SYSTEM_PYTHON, &["-m", "mypy", "--strict", file]);

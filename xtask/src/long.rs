@@ -1,6 +1,7 @@
 //! Runs that take longer than a continuous-integration slot.
 
-use std::fs;
+use std::process::Command;
+use std::{env, fs};
 
 use anyhow::{Context, Result, bail};
 
@@ -68,6 +69,8 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         ["overload", workload] => return overload::run(workload),
         ["claim-burst", other] => return claim_burst::run(Some(other)),
         ["store-clients", program] => return store_clients(Some(program)),
+        ["store-moves", words @ ..] => return store_moves(words),
+        ["store-speed", parts @ ..] => return store_speed(parts),
         ["failover", other] => return failover::run(Some(other)),
         ["write-costs", other] => return write_costs::run(Some(other)),
         ["upgrade", earlier] => return upgrade::run(Some(earlier)),
@@ -186,6 +189,8 @@ fn unknown(problem: &str) -> Result<()> {
          zones        local and fresh reads with Valkey in three zones, beside Envoy; the loss of a zone; needs micromamba\n  \
          redis-moves  100 real moves of keys while servers and proxies are killed; one beside `redis-cli --cluster rebalance`\n  \
          stores       values are listed, copied and deleted at nginx, rclone and SeaweedFS; needs micromamba\n  \
+         store-moves [webdav|s3|command] [planned|crashes]  real stores grow and shrink under load; needs micromamba\n  \
+         store-speed [small|large|latency|hop|scale]  moves beside rclone, and a companion beside nginx; needs micromamba\n  \
          store-seeds  {STORE_SEEDS} simulated schedules of companions that move the values of unchanged stores\n  \
          redis-seeds  {REDIS_SEEDS} simulated schedules of two proxies in front of Redis, with moves, and with readers\n  \
          companions   100 companions: the time of a join, memory and CPU time; {COMPANION_SEEDS} simulated schedules\n  \
@@ -495,6 +500,39 @@ fn stores() -> Result<()> {
     let [weed, rclone] = [&weed, &rclone].map(|program| program.to_string_lossy());
     let variables = [("RINGWAY_WEED", &*weed), ("RINGWAY_RCLONE", &*rclone)];
     run_tests("test", &["ringway-stores", "--test", "servers"], &["--include-ignored"], &variables)
+}
+
+/// Takes nginx, SeaweedFS and the example's store from three to five to four stores, under load.
+fn store_moves(words: &[&str]) -> Result<()> {
+    tools::install_missing(&[tools::PIP])?;
+    let libraries = run::target_dir().join("tools/store-moves-libraries").display().to_string();
+    let list = "tests/clients/store_moves/requirements.txt";
+    check("python3", &["-m", "pip", "install", "--quiet", "--upgrade", "--target", &libraries, "-r", list])?;
+    let mut command = store_script("tests/clients/store_moves/moves.py", words)?;
+    command.env("RINGWAY_WEED", tools::conda_program("seaweedfs=4", "weed")?);
+    command.env("PYTHONPATH", format!("examples:{libraries}"));
+    run::check_command(command)
+}
+
+/// Measures moves between nginx servers beside rclone, and a companion's hop beside nginx's.
+fn store_speed(parts: &[&str]) -> Result<()> {
+    let mut command = store_script("tests/clients/store_moves/speed.py", parts)?;
+    command.env("PYTHONPATH", "examples");
+    run::check_command(command)
+}
+
+/// A script with nginx and rclone. It tests a release build, or the program that the variable `RINGWAY` names.
+fn store_script(script: &str, arguments: &[&str]) -> Result<Command> {
+    tools::install_missing(&[("python3", &["--version"], &["python3"])])?;
+    proxies::nginx()?;
+    proxies::nginx_webdav()?;
+    let mut command = run::command("python3", &[&["-B", script], arguments].concat());
+    command.env("RINGWAY_RCLONE", tools::conda_program("rclone=1", "rclone")?);
+    if env::var_os("RINGWAY").is_none() {
+        check("cargo", &["build", "--locked", "--profile", RELEASE, "--package", "ringway"])?;
+        command.env("RINGWAY", run::target_dir().join(RELEASE).join("ringway"));
+    }
+    Ok(command)
 }
 
 /// Simulates moves between unchanged stores. The profile `test` optimises the simulator, and keeps its assertions.
