@@ -155,6 +155,7 @@ fn directory_under_one_key_moves_whole_and_returns_with_a_store_that_has_left() 
 
 #[test]
 #[ignore = "needs nginx"]
+#[expect(clippy::disallowed_methods, reason = "the clients are slow on purpose")]
 fn renames_and_overlapping_uploads_do_not_keep_their_key_from_moving() {
     let group = Group::new();
     let (_stores, proxy) = founded(&group, 2, "--key /{id}/**", BY_PATH);

@@ -15,7 +15,7 @@ use ringway_store_moves::{
 use ringway_stores::{Link, StorePath};
 use ringway_topology::{Partition, StoreId};
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -205,12 +205,15 @@ impl Driver {
 
     fn save(&mut self, file: Arc<LedgerFile>, pause: Duration) {
         let shared = Arc::clone(&self.shared);
-        self.work.spawn_blocking(move || {
-            std::thread::sleep(pause);
-            match shared.directory.save(&file) {
-                Ok(()) => Done::Saved,
-                Err(error) => Done::NotSaved(file, error),
+        let save = move || match shared.directory.save(&file) {
+            Ok(()) => Done::Saved,
+            Err(error) => Done::NotSaved(file, error),
+        };
+        self.work.spawn(async move {
+            if !pause.is_zero() {
+                sleep(pause).await;
             }
+            spawn_blocking(save).await.expect("no save panics")
         });
     }
 

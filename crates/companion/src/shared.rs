@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, Once, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ringway_control::Founding;
 use ringway_store_moves::{CallId, Input, Outcome, Output, Path, Problem, RequestId, Response, StoreMover};
 use ringway_stores::{Link, Store};
 use ringway_topology::{NodeId, Partition, StoreId};
 use tokio::sync::{Notify, RwLock, mpsc, oneshot};
+use tokio::time::Instant;
 
 use crate::directory::Directory;
 use crate::options::CompanionOptions;
