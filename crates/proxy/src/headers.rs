@@ -520,7 +520,7 @@ pub(crate) fn served_epoch(headers: &HeaderMap) -> Option<Epoch> {
     headers.get(RINGWAY_EPOCH)?.to_str().ok()?.parse().ok().map(Epoch)
 }
 
-/// Removes from a response what belongs to the node's hop or is not for clients. Adds `Via` if `options` say so, and
+/// Removes from a response what belongs to the node's hop or is not for clients. Adds `Via` for storage nodes, and
 /// the request's id unless the node sent one.
 #[inline(always)]
 pub(crate) fn screen_response(
@@ -539,8 +539,10 @@ pub(crate) fn screen_response(
     }
     // The version is that of the node. A server in which this router is embedded may answer by the version it finds here.
     let via = identity.via(std::mem::replace(response.version_mut(), Version::HTTP_11));
+    // A client may send a backend's headers back, as `s3cmd modify` does. Its request would then look like a loop.
+    let adds_via = options.via && !options.plain_backends;
     if let Some(UnparsedHead::Answer(opening)) = response.body_mut().unparsed_head_mut() {
-        if options.via {
+        if adds_via {
             opening.put_field("Via", via.as_bytes());
         }
         if let Some(id) = id {
@@ -549,7 +551,7 @@ pub(crate) fn screen_response(
         return;
     }
     let headers = response.headers_mut();
-    if options.via {
+    if adds_via {
         headers.append(header::VIA, via.clone());
     }
     if let Some(id) = id {

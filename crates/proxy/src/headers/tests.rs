@@ -147,6 +147,14 @@ fn ringway_headers_of_node_responses_are_dropped_except_the_staleness_header() {
     screen_response(&mut response, &identity(), &HeaderOptions::default(), None);
     assert_eq!(names(response.headers()), ["etag", "ringway-staleness", "via"]);
     assert_eq!(response.headers()["via"], "1.1 me");
+    let mut of_backend = Response::new(Body::empty());
+    screen_response(
+        &mut of_backend,
+        &identity(),
+        &HeaderOptions { plain_backends: true, ..HeaderOptions::default() },
+        None,
+    );
+    assert!(of_backend.headers().is_empty(), "a client may send these headers back");
     let mut http10 = Response::builder().version(Version::HTTP_10).body(Body::empty()).unwrap();
     screen_response(&mut http10, &identity(), &HeaderOptions::default(), None);
     assert_eq!((&http10.headers()["via"], http10.version()), (&"1.0 me".parse().unwrap(), Version::HTTP_11));
