@@ -138,6 +138,11 @@ mutants! {
         "mover.rs": "known.chain(given)" => "known.chain(given.into_iter().take(if {on} { 0 } else { usize::MAX }))",
     }
 
+    /// An heir takes the epoch after the one that it knows, which a late claim of a gone store may have, too.
+    RecoveryTakesNextEpoch {
+        "recovery.rs": "next.epoch.max(epoch_min)" => "if {on} { next.epoch } else { next.epoch.max(epoch_min) }",
+    }
+
     /// A member responds to an heir while it is asking, too.
     RecoveryAllowsTwoHeirs {
         "mover.rs": "knows_all && !is_asking" => "knows_all && (!is_asking || {on})",

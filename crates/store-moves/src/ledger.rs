@@ -9,7 +9,7 @@ use crate::message::{MoveId, Ticket};
 /// Says which store owns a partition. Only its owner makes a claim known, and only after storing it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Claim {
-    /// Grows by 1 with each new owner.
+    /// Grows by 1 with each move, and by more with an inheritance.
     pub epoch: Epoch,
     /// The owner. The id stands in the store's marker, so it outlasts a companion's directory, but not the store's disk.
     pub owner: StoreId,

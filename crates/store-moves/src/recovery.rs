@@ -6,13 +6,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ringway_topology::{Partition, StoreId};
+use ringway_topology::{Epoch, Partition, StoreId};
 
 use crate::arrival::EmptinessCheck;
 use crate::context::Context;
 use crate::io::Output;
+use crate::ledger::Claim;
 use crate::message::{Problem, Request, Response};
 use crate::task::{Task, TaskId, TaskResult};
+
+/// More than the moves of any partition between two losses of a store.
+const EPOCHS_PER_GONE_STORE: u64 = 1 << 20;
 
 /// Asks all other members for their claims, until they all respond in one round.
 #[derive(Debug)]
@@ -113,8 +117,12 @@ impl Inheritance {
             return false;
         }
         let orphans = self.partitions.iter().filter(|partition| is_heir(context, **partition));
-        let claims =
-            orphans.map(|partition| (*partition, context.ledger.claims[partition].passed_to(context.me)));
+        // Gone stores may have made claims that no member knows yet. Such a late claim must not outrank the heir's.
+        let epoch_min = Epoch(context.view.gone.len() as u64 * EPOCHS_PER_GONE_STORE);
+        let claims = orphans.map(|partition| {
+            let next = context.ledger.claims[partition].passed_to(context.me);
+            (*partition, Claim { epoch: next.epoch.max(epoch_min), ..next })
+        });
         context.take_partitions(claims.collect());
         true
     }
