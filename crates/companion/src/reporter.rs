@@ -1,13 +1,13 @@
 //! What a companion tells the group about its store.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ringway_control::StoreReport;
-use ringway_store_moves::{Problem, StoreMover};
+use ringway_store_moves::Problem;
+use ringway_stores::StorePath;
 use ringway_topology::StoreId;
 
-use crate::shared::{Peer, Shared, State};
+use crate::shared::{Shared, State};
 
 /// The share of forwarded requests is judged over this time.
 const ROUTING_WINDOW: Duration = Duration::from_secs(10);
@@ -36,11 +36,11 @@ impl Reporter {
     pub(crate) fn report(&mut self, shared: &Shared, facts: &DriverFacts) -> StoreReport {
         let mut state = shared.state();
         self.judge_routing(&mut state, shared.now(), facts.is_pool_settled);
-        let State { mover, survey, peers, .. } = &*state;
+        let State { mover, survey, .. } = &*state;
         let is_founded = shared.founding.get().is_some();
         let census = mover.census();
         let progress = mover.progress();
-        let of_moves = problems(mover, shared.me, peers);
+        let of_moves = problems(&state, shared.me);
         let of_founding = if is_founded { None } else { survey.problem.clone() };
         StoreReport {
             placement: facts.placement,
@@ -71,9 +71,18 @@ impl Reporter {
     }
 }
 
-fn problems(mover: &StoreMover, me: StoreId, peers: &BTreeMap<StoreId, Peer>) -> Option<String> {
+fn problems(State { mover, peers, uploads, .. }: &State, me: StoreId) -> Option<String> {
     let mut texts = Vec::new();
     for (store, problem) in mover.problems() {
+        if let Problem::OpenWrites(partition) = problem
+            && let Some(path) = uploads.resting_in(*partition)
+        {
+            let path = StorePath::new(path);
+            texts.push(format!(
+                "a multipart upload of {path} rests, and keeps its bucket back; end or abort it"
+            ));
+            continue;
+        }
         match (problem, peers.get(&store)) {
             (Problem::Busy, _) => {}
             // The text of a failure names its store, and writes are those at the own one.

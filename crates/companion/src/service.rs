@@ -165,7 +165,10 @@ impl Service {
     /// `None`: the request waits.
     fn admit(&self, request: &KeyedRequest, may_await_switch: bool) -> Option<Destination> {
         let mut state = self.shared.state();
-        if may_await_switch && state.mover.is_about_to_switch(request.partition) {
+        if may_await_switch
+            && state.mover.is_about_to_switch(request.partition)
+            && state.uploads.resting_in(request.partition).is_none()
+        {
             return None;
         }
         match state.mover.admit(self.shared.now(), request.partition, request.access.clone()) {

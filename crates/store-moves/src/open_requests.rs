@@ -59,6 +59,14 @@ pub(crate) struct OpenRequests {
     last_number: u64,
 }
 
+impl RequestId {
+    /// The partition of the request.
+    #[must_use]
+    pub fn partition(self) -> Partition {
+        self.partition
+    }
+}
+
 impl OpenRequests {
     pub(crate) fn begin_for_client(
         &mut self,
