@@ -54,6 +54,26 @@ fn store_that_does_not_fit_its_pool_is_refused_with_the_next_step() {
 
 #[test]
 #[ignore = "needs nginx"]
+fn directory_above_the_keys_gets_501_at_every_owner_and_no_store_is_blamed() {
+    let group = Group::new();
+    let client = Client::new();
+    let (_stores, proxy) = founded(&group, 3, "", BY_PATH);
+    fill(&proxy, &Vec::from_iter((0..20).map(|number| format!("directory-{number}/value"))));
+    for method in ["DELETE", "PROPFIND"] {
+        let status = |path: &str| client.send(method, &url(&proxy, path), &[("Depth", "1")], b"").status;
+        for number in 0..20 {
+            assert_eq!(status(&format!("directory-{number}")), 501, "{method} {number}");
+        }
+        assert_eq!(status("missing"), 404, "{method}");
+    }
+    let metrics = client.get(&format!("{}/metrics", proxy.admin)).text();
+    let expected = metrics.lines().filter(|line| line.starts_with("ringway_requests_expected_errors_total"));
+    assert_eq!(expected.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum::<u64>(), 40);
+    proxy.operate("status");
+}
+
+#[test]
+#[ignore = "needs nginx"]
 fn emptied_store_serves_nothing_and_returns_only_evicted_and_empty() {
     let group = Group::new();
     let client = Client::new();
@@ -92,7 +112,7 @@ fn emptied_store_serves_nothing_and_returns_only_evicted_and_empty() {
 #[ignore = "needs nginx"]
 fn former_owner_keeps_the_last_copies_of_an_evicted_stores_values() {
     let group = Group::new();
-    let (_stores, proxy) = founded(&group, 1, "--delete-after 20s", BY_PATH);
+    let (_stores, proxy) = founded(&group, 1, "--delete-after 1h", BY_PATH);
     fill(&proxy, &numbered(20));
     let mut second = webdav(&group, 2, "");
     second.start(&group);

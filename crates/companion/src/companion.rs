@@ -82,8 +82,7 @@ impl StoreCompanion {
         let view = member.view();
         let Beginning { me, start, stored } = begin(&options, &store, &directory, &view).await?;
         let (founding, stored_terms) = stored.unzip();
-        let dialect =
-            Dialect::of(&options.kind, store.hides_dot_names().await? || store.hides_nested_names().await?);
+        let dialect = Dialect::of(&options.kind, store.hides_dot_names().await?);
         let rules = PathRules::new(dialect, options.key.clone());
         let pool = StorePool::named(view.servers.as_deref().unwrap_or_default(), &options.pool);
         check_terms(&rules.terms(), stored_terms.as_deref(), &pool).map_err(StartError::Refused)?;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use ringway_store_moves::{self as moves, Page, Problem, Scope};
-use ringway_stores::{Listing, Spool, StoreError, StorePath};
+use ringway_stores::{Listing, Spool, Store, StoreError, StorePath};
 use ringway_topology::Partition;
 
 use crate::shared::Shared;
@@ -40,6 +40,30 @@ pub(crate) struct Selection {
     pub(crate) paths: Listing,
     /// The number of paths that are not read yet.
     pub(crate) count: u64,
+    /// The listings of the values that earlier paths hide, the innermost last.
+    hidden: Vec<Listing>,
+}
+
+impl Selection {
+    /// With a store, each value is followed by those that it hides there. That costs a request for each S3 object, so it
+    /// happens only for selected paths, and page by page.
+    async fn next(&mut self, store: Option<&Store>) -> Result<Option<StorePath>, StoreError> {
+        let path = loop {
+            let Some(hidden) = self.hidden.last_mut() else {
+                let Some(path) = self.paths.next().await? else { return Ok(None) };
+                self.count -= 1;
+                break path;
+            };
+            match hidden.next().await? {
+                Some(path) => break path,
+                None => drop(self.hidden.pop()),
+            }
+        };
+        if let Some(store) = store {
+            self.hidden.extend(store.list_hidden(&path).await?);
+        }
+        Ok(Some(path))
+    }
 }
 
 impl Listings {
@@ -52,11 +76,11 @@ impl Listings {
                 self.open().by_cursor.remove(&cursor).expect("a listing lasts as long as its scope").selection
             }
         };
+        let store = listing.journal.is_none().then_some(&shared.store);
         let mut paths = Vec::new();
         while paths.len() < PAGE_PATHS_MAX
-            && let Some(path) = selection.paths.next().await.map_err(failed)?
+            && let Some(path) = selection.next(store).await.map_err(failed)?
         {
-            selection.count -= 1;
             paths.extend(
                 shared
                     .rules
@@ -66,7 +90,7 @@ impl Listings {
         }
         // The cleanup takes the paths of a page from its end.
         paths.reverse();
-        if selection.count == 0 {
+        if selection.count == 0 && selection.hidden.is_empty() {
             return Ok(Page { paths, next: None });
         }
         let scope = match &listing.scope {
@@ -146,5 +170,5 @@ pub(crate) async fn select(
         selected.push(&container).await?;
         count += 1;
     }
-    Ok(Selection { paths: selected.finish().await?, count })
+    Ok(Selection { paths: selected.finish().await?, count, hidden: Vec::new() })
 }

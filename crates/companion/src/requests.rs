@@ -44,7 +44,7 @@ pub(crate) struct PathRules {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Dialect {
     WebDav { hides_dot_names: bool },
-    S3 { hides_nested_names: bool },
+    S3,
     Plain,
 }
 
@@ -81,6 +81,8 @@ pub(crate) enum Preparation {
     None,
     /// Ask whether the path is a collection. If so, plan again.
     ExamineCollection,
+    /// Like [`Self::ExamineCollection`], but such a collection would lie above the keys, so any store may have it.
+    ExamineCollectionOfPool,
     /// Create this collection, which lies above the keys.
     CreateCollection(Vec<u8>),
     /// The body names the objects that the request deletes: [`access_of_batch_delete`].
@@ -102,22 +104,17 @@ pub(crate) struct Refusal {
     pub(crate) cause: &'static str,
 }
 
-pub(crate) const fn not_implemented(cause: &'static str) -> Refusal {
+const fn not_implemented(cause: &'static str) -> Refusal {
     Refusal { status: StatusCode::NOT_IMPLEMENTED, cause }
 }
 
 impl Dialect {
-    /// `hides_names`: the store's listings have the gap that servers of its kind are known for.
-    pub(crate) fn of(kind: &StoreKind, hides_names: bool) -> Self {
+    pub(crate) fn of(kind: &StoreKind, hides_dot_names: bool) -> Self {
         match kind {
-            StoreKind::WebDav => Self::WebDav { hides_dot_names: hides_names },
-            StoreKind::S3(_) => Self::S3 { hides_nested_names: hides_names },
+            StoreKind::WebDav => Self::WebDav { hides_dot_names },
+            StoreKind::S3(_) => Self::S3,
             StoreKind::Command(_) => Self::Plain,
         }
-    }
-
-    pub(crate) fn is_s3(self) -> bool {
-        matches!(self, Self::S3 { .. })
     }
 }
 
@@ -133,8 +130,7 @@ impl PathRules {
         let kind = match self.dialect {
             Dialect::WebDav { hides_dot_names: true } => "WebDAV without dot names",
             Dialect::WebDav { hides_dot_names: false } => "WebDAV",
-            Dialect::S3 { hides_nested_names: true } => "S3 without nested names",
-            Dialect::S3 { hides_nested_names: false } => "S3",
+            Dialect::S3 => "S3",
             Dialect::Plain => "a command",
         };
         format!("{} ({kind})", self.key)
@@ -149,7 +145,7 @@ impl PathRules {
     /// The path of the bucket or collection that has all paths of a key.
     pub(crate) fn container_of(&self, key: PathKey<'_>, path: &[u8]) -> Option<Vec<u8>> {
         match self.dialect {
-            Dialect::S3 { .. } => Some(key.root.to_vec()),
+            Dialect::S3 => Some(key.root.to_vec()),
             Dialect::WebDav { .. } if path.len() > key.root.len() => Some([key.root, b"/"].concat()),
             Dialect::WebDav { .. } | Dialect::Plain => None,
         }
@@ -158,7 +154,7 @@ impl PathRules {
     /// Whether a path is that of a bucket or a collection.
     pub(crate) fn is_container(&self, path: &[u8]) -> bool {
         match self.dialect {
-            Dialect::S3 { .. } => !path[1..].contains(&b'/'),
+            Dialect::S3 => !path[1..].contains(&b'/'),
             Dialect::WebDav { .. } | Dialect::Plain => path.ends_with(b"/"),
         }
     }
@@ -174,7 +170,7 @@ impl PathRules {
         let mut path = self.decode(head.path.as_bytes())?;
         let is_read = head.method.is_safe() || ["PROPFIND", "REPORT"].contains(&head.method.as_str());
         let is_health_check = is_read && (head.field)(header::USER_AGENT).any(|agent| agent == HEALTH_CHECK);
-        if is_health_check || head.method == Method::OPTIONS && !self.dialect.is_s3() {
+        if is_health_check || head.method == Method::OPTIONS && self.dialect != Dialect::S3 {
             return Ok(Plan::OwnStore);
         }
         let is_creation = head.method.as_str() == "MKCOL";
@@ -190,11 +186,15 @@ impl PathRules {
             ));
         }
         let Some((partition, key)) = self.locate(&path) else {
-            return if is_creation && !self.dialect.is_s3() { Ok(Plan::Created) } else { Err(ABOVE_KEYS) };
+            return if is_creation && self.dialect != Dialect::S3 {
+                Ok(Plan::Created)
+            } else {
+                Err(ABOVE_KEYS)
+            };
         };
         let (access, preparation) = match self.dialect {
-            Dialect::S3 { .. } if is_read => (Access::Read, Preparation::None),
-            Dialect::S3 { .. } => plan_s3_write(head, &path, key)?,
+            Dialect::S3 if is_read => (Access::Read, Preparation::None),
+            Dialect::S3 => plan_s3_write(head, &path, key)?,
             Dialect::WebDav { .. } | Dialect::Plain => {
                 let access = if is_read { Access::Read } else { self.access_of_write(head, &path, key)? };
                 (access, self.preparation(head, &path, key))
@@ -209,7 +209,7 @@ impl PathRules {
         let is_ambiguous = |segment: &[u8]| match segment {
             b"." | b".." => true,
             // S3 has such keys. They cannot leave their bucket.
-            b"" => !self.dialect.is_s3(),
+            b"" => self.dialect != Dialect::S3,
             _ => segment.contains(&0),
         };
         let inner = path.strip_suffix(b"/").unwrap_or(&path);
@@ -242,9 +242,7 @@ impl PathRules {
             Dialect::Plain if path.contains(&b'\n') => Err(not_implemented(
                 "the store's command cannot list a name with a line end, so no move could carry it",
             )),
-            Dialect::S3 { .. }
-                if directories().any(|name| name == b".uploads" || name.ends_with(b".versions")) =>
-            {
+            Dialect::S3 if directories().any(|name| name == b".uploads" || name.ends_with(b".versions")) => {
                 Err(not_implemented(
                     "SeaweedFS lists no directory `.uploads` or `*.versions`, so no move could carry it",
                 ))
@@ -296,8 +294,9 @@ impl PathRules {
         }
         let has_members = || !(head.field)(HeaderName::from_static("depth")).eq([b"0"]);
         match head.method.as_str() {
+            "DELETE" if !key.has_subpaths => Preparation::ExamineCollectionOfPool,
             "DELETE" if !path.ends_with(b"/") => Preparation::ExamineCollection,
-            "PROPFIND" if !key.has_subpaths && has_members() => Preparation::ExamineCollection,
+            "PROPFIND" if !key.has_subpaths && has_members() => Preparation::ExamineCollectionOfPool,
             "PUT" | "MKCOL" => match key.root.iter().rposition(|byte| *byte == b'/') {
                 Some(0) | None => Preparation::None,
                 Some(end) => Preparation::CreateCollection(key.root[..=end].to_vec()),

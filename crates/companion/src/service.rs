@@ -10,27 +10,26 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, Limited};
 use ringway_http::body::{Body, UnparsedHead, UploadContinues};
 use ringway_http::edge::{ConnectionInfo, InspectedHeaders, WorkerService};
 use ringway_http::http1::unparsed_head;
 use ringway_http::out_of_line;
-use ringway_proxy::UnansweredWrite;
 use ringway_proxy::body::{follow_body, keep_until_end};
+use ringway_proxy::{COMPANION_REFUSAL, UnansweredWrite};
 use ringway_store_moves::{Access, Admission, RequestId};
-use ringway_stores::StorePath;
+use ringway_stores::{StoreError, StorePath};
 use tokio::time::{Instant, timeout_at};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::inbox;
 use crate::requests::{
     Dialect, KeyedRequest, Plan, Preparation, Refusal, RequestHead, UploadStep, access_of_batch_delete,
-    not_implemented,
 };
 use crate::routers::WorkerRouters;
 use crate::shared::{OpenRequest, Shared};
+use crate::{inbox, tasks};
 
 /// Longest wait for the owner of a key. A proxy waits 15 s by default.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -69,7 +68,7 @@ impl WorkerService for Service {
         if inbox::is_message(&request) {
             return out_of_line(inbox::receive(&self.shared, request)).await;
         }
-        let refuse = if self.shared.rules.dialect.is_s3() { refuse_as_s3 } else { refuse };
+        let refuse = if self.shared.rules.dialect == Dialect::S3 { refuse_as_s3 } else { refuse };
         self.serve(request, connection).await.unwrap_or_else(refuse)
     }
 
@@ -110,13 +109,6 @@ impl Service {
                 Destination::Store(id) => OpenRequest::new(Arc::clone(&self.shared), id),
                 Destination::Peer(address) => break (self.routers.to_peer(address), None),
             };
-            if self.shared.rules.dialect == (Dialect::S3 { hides_nested_names: true })
-                && request.method() != Method::DELETE
-                && let Err(refusal) = out_of_line(self.check_nesting(&keyed)).await
-            {
-                open.settle();
-                return Err(refusal);
-            }
             match &keyed.preparation {
                 Preparation::None | Preparation::ReadBatchDelete => {}
                 Preparation::Upload(step) => {
@@ -130,9 +122,9 @@ impl Service {
                         out_of_line(self.create_collection(path, &mut request)).await;
                     }
                 }
-                Preparation::ExamineCollection => {
-                    let path = StorePath::from_encoded(request.uri().path());
-                    let found = out_of_line(self.shared.store.is_collection(&path)).await;
+                examination @ (Preparation::ExamineCollection | Preparation::ExamineCollectionOfPool) => {
+                    let asks_pool = *examination == Preparation::ExamineCollectionOfPool;
+                    let found = out_of_line(self.is_collection(request.uri().path(), asks_pool)).await;
                     if !matches!(found, Ok(false)) {
                         open.settle();
                         is_collection =
@@ -202,18 +194,12 @@ impl Service {
         }
     }
 
-    /// Refuses an object that the store would not list, or that would hide other objects.
-    async fn check_nesting(&self, request: &KeyedRequest) -> Result<(), Refusal> {
-        let Access::WriteValue(path) = &request.access else { return Ok(()) };
-        if request.preparation == Preparation::Upload(UploadStep::Part) {
-            return Ok(());
-        }
-        match self.shared.store.is_nested(&StorePath::new(path)).await {
-            Ok(false) => Ok(()),
-            Ok(true) => Err(not_implemented(
-                "the store lists no object below the name of another object, so no move could carry it",
-            )),
-            Err(_) => Err(unavailable("the store does not say what the path is")),
+    /// Only the stores with values of a collection above the keys have it. So the owner of its name may have to ask them.
+    async fn is_collection(&self, path: &str, asks_pool: bool) -> Result<bool, StoreError> {
+        let path = StorePath::from_encoded(path);
+        match self.shared.store.find(&path).await? {
+            Some(found) => Ok(found.has_final_slash()),
+            None => Ok(asks_pool && tasks::has_any_collection(&self.shared, &path).await),
         }
     }
 
@@ -336,6 +322,9 @@ fn refuse_as_s3(Refusal { status, cause }: Refusal) -> Response<Body> {
 fn refusal_with(status: StatusCode, content_type: &'static str, document: String) -> Response<Body> {
     let mut response = Response::new(Body::from(document));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    if status == StatusCode::NOT_IMPLEMENTED {
+        response.headers_mut().insert("proxy-status", HeaderValue::from_static(COMPANION_REFUSAL));
+    }
     if status == StatusCode::SERVICE_UNAVAILABLE {
         response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
     }

@@ -1,16 +1,26 @@
 //! The IO of the mover's tasks, apart from listings.
 
+use std::fmt::Display;
+use std::future::ready;
+use std::time::Duration;
+
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use http::HeaderValue;
 use ringway_store_moves::{CopyHeader, Path, Problem, Request, Response, TaskResult};
 use ringway_stores::{EVICTED_DIRECTORY, Fingerprint, StoreError, StorePath, Value};
 use ringway_topology::{Partition, StoreId};
+use tokio::time::timeout;
 
 use crate::identity::Marker;
 use crate::inbox::{MESSAGE, TOKEN, token_text};
-use crate::shared::{Peer, Shared};
+use crate::shared::Shared;
 use crate::wire::{self, Claims, Message, Reply};
+
+/// Longest wait of a client's request for the replies of other companions.
+const QUESTION_TIME_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) fn failed(cause: impl ToString) -> Problem {
     Problem::Failed(cause.to_string())
@@ -38,6 +48,15 @@ pub(crate) async fn fetch_claims(shared: &Shared, from: StoreId) -> Result<Claim
         (Reply::Response(Response::Claims(claims)), _) => Ok(claims),
         (other, _) => Err(unexpected(&other)),
     }
+}
+
+/// Whether another store has a collection. A store that does not respond in time has none, so that it fails no request here.
+pub(crate) async fn has_any_collection(shared: &Shared, path: &StorePath) -> bool {
+    let message = Message::FindCollection(path.as_bytes().into());
+    let others = Vec::from_iter(shared.state().peers.keys().copied().filter(|store| *store != shared.me));
+    let replies =
+        FuturesUnordered::from_iter(others.into_iter().map(|store| send(shared, store, &message, None)));
+    timeout(QUESTION_TIME_MAX, replies.any(|reply| ready(reply.is_ok()))).await.unwrap_or(false)
 }
 
 pub(crate) async fn copy(
@@ -73,16 +92,21 @@ pub(crate) async fn delete(shared: &Shared, path: &[u8]) -> Result<(), StoreErro
 
 /// Like [`delete`], but the store keeps a copy of a value.
 pub(crate) async fn set_aside(shared: &Shared, path: &[u8]) -> Result<(), StoreError> {
-    if !shared.rules.is_container(path) {
-        shared.store.set_aside(&StorePath::new(path)).await?;
-        shared.has_warned_of_evicted.call_once(|| {
-            tracing::warn!(
-                directory = EVICTED_DIRECTORY,
-                "the store keeps its former values of an evicted store; they may be outdated, and clients do not get them"
-            );
-        });
+    let Some((partition, _)) = shared.rules.locate(path) else { return Ok(()) };
+    if shared.rules.is_container(path) {
+        return delete(shared, path).await;
     }
-    delete(shared, path).await
+    shared.has_warned_of_evicted.call_once(|| {
+        tracing::warn!(
+            directory = EVICTED_DIRECTORY,
+            "the store keeps its former values of an evicted store; they may be outdated, and clients do not get them"
+        );
+    });
+    // The turn includes the copy, so that the deletion of the container comes later.
+    let _turn = shared.turn(partition).read().await;
+    let path = StorePath::new(path);
+    shared.store.set_aside(&path).await?;
+    shared.store.delete(&path).await
 }
 
 /// A container is examined, and then deleted with all below it. No copy may come in between, and earlier deletions end first.
@@ -108,18 +132,8 @@ pub(crate) async fn send(
     value: Option<Value>,
 ) -> Result<(Reply, Option<Fingerprint>), Problem> {
     let peer = shared.state().peers.get(&to).cloned().ok_or(Problem::Busy)?;
-    exchange(&peer, message, value).await.map_err(|problem| match problem {
-        Problem::Failed(cause) => Problem::Failed(format!("at {}: {cause}", peer.name)),
-        other => other,
-    })
-}
-
-async fn exchange(
-    peer: &Peer,
-    message: &Message,
-    value: Option<Value>,
-) -> Result<(Reply, Option<Fingerprint>), Problem> {
-    let link = peer.link.as_ref().ok_or_else(|| failed("its companion is stopped"))?;
+    let at_peer = |cause: &dyn Display| failed(format!("at {}: {cause}", peer.name));
+    let link = peer.link.as_ref().ok_or_else(|| at_peer(&"its companion is stopped"))?;
     let header = |text: String| HeaderValue::try_from(text).expect("the text is ASCII");
     let mut value = match value {
         Some(mut value) => {
@@ -133,13 +147,23 @@ async fn exchange(
         // Gossip has not brought the token of a new process yet.
         StoreError::Credentials(..) => Problem::Busy,
         StoreError::Unreachable(error) | StoreError::NoResponse(error) => {
-            failed(format!("its companion at {} does not respond: {error}", link.address()))
+            at_peer(&format!("its companion at {} does not respond: {error}", link.address()))
         }
-        error => failed(error),
+        // The own store has broken the value off.
+        StoreError::Incomplete(_, error) => match message {
+            Message::Copy { path, .. } | Message::Adopt { path, .. } => {
+                failed(StoreError::Incomplete(StorePath::new(path), error))
+            }
+            _ => failed(error),
+        },
+        error => at_peer(&error),
     })?;
-    let result =
-        wire::decode_result(&body).map_err(|cause| failed(format!("its companion replies with {cause}")))?;
-    result.map(|reply| (reply, sent))
+    match wire::decode_result(&body) {
+        Ok(Ok(reply)) => Ok((reply, sent)),
+        Ok(Err(Problem::Failed(cause))) => Err(at_peer(&cause)),
+        Ok(Err(problem)) => Err(problem),
+        Err(cause) => Err(at_peer(&format!("its companion replies with {cause}"))),
+    }
 }
 
 fn unexpected(reply: &Reply) -> Problem {

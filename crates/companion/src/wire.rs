@@ -30,6 +30,8 @@ pub(crate) enum Message {
     Copy { header: CopyHeader, path: Path, metadata: Option<HeaderMap> },
     /// Write the stray value that follows, unless the path has one. Both founders must survey this placement.
     Adopt { placement: u64, path: Path, metadata: HeaderMap },
+    /// Respond with [`Response::Done`] if the store has this collection, and else with [`Problem::Busy`].
+    FindCollection(Path),
 }
 
 /// The result of a [`Message`] that is not refused.
@@ -66,6 +68,10 @@ impl Message {
                 put_bytes(&mut out, path);
                 put_metadata(&mut out, metadata);
             }
+            Self::FindCollection(path) => {
+                out.push(5);
+                put_bytes(&mut out, path);
+            }
         }
         out
     }
@@ -89,6 +95,7 @@ impl Message {
                 path: reader.bytes(FIELD_BYTES_MAX)?.into(),
                 metadata: read_metadata(reader)?,
             },
+            5 => Self::FindCollection(reader.bytes(FIELD_BYTES_MAX)?.into()),
             _ => return Err("an unknown kind of message"),
         };
         reader.end().map(|()| message)
@@ -275,6 +282,7 @@ mod tests {
             Message::FetchClaims,
             Message::Copy { header, path: path.clone(), metadata: None },
             Message::Copy { header, path: path.clone(), metadata: Some(HeaderMap::new()) },
+            Message::FindCollection(path.clone()),
             Message::Adopt { placement: 8, path, metadata },
         ];
         for message in requests.map(|request| Message::Call(StoreId(7), request)).into_iter().chain(others) {

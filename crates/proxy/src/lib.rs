@@ -162,6 +162,7 @@ pub use policy::RoutePolicy;
 pub use protocol::HttpPool;
 pub use proxy::{LoadAtBackend, Proxy, ProxyReloader, ReloadError, StartError};
 pub use reads::ReadConsistency;
+pub use respond::COMPANION_REFUSAL;
 pub use rewrite::{PassedGuard, PathRewrite};
 pub use ringway_dispatch::BusyOptions;
 pub use ringway_dispatch::{PoolHold, PoolOptions, PoolSource};

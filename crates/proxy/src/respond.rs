@@ -60,10 +60,21 @@ fn refuse_forwarded(response: &mut Response<Body>, reason: Reason) {
     }
 }
 
+/// The `Proxy-Status` (RFC 9209) of a 501 by which a companion refuses a request.
+pub const COMPANION_REFUSAL: &str = "ringway-companion; error=http_request_denied";
+
 /// Whether a response says that a key has no value, as nearly all responses of a cold cache do.
 fn is_missing_value(method: &Method, status: StatusCode) -> bool {
     matches!(status, StatusCode::NOT_FOUND | StatusCode::GONE)
         && !matches!(*method, Method::POST | Method::PUT | Method::PATCH)
+}
+
+/// Whether an error is no fault of its backend. The route may say so, and so does a store's companion that refuses a request.
+#[cold]
+pub(crate) fn is_expected_error(exchange: &Exchange<'_>, response: &Response<UpstreamBody>) -> bool {
+    let is_refusal = response.status() == StatusCode::NOT_IMPLEMENTED
+        && upstream_values(response, PROXY_STATUS).any(|value| value == COMPANION_REFUSAL.as_bytes());
+    exchange.limits.errors_expected || is_refusal
 }
 
 /// Sets the sticky cookie unless the client's cookie is right. Neither an error nor the backup takes a client from its server.
@@ -154,6 +165,7 @@ impl RouterCore {
             None => node_response.body_mut().set_silence_max(exchange.limits.node_idle),
         }
         let is_failure = node_response.status().is_server_error();
+        let is_expected = is_failure && is_expected_error(exchange, &node_response);
         if node_response.status() >= StatusCode::MULTIPLE_CHOICES {
             self.note_error(exchange, &node_response);
         }
@@ -228,7 +240,7 @@ impl RouterCore {
         }
         let class = (!ends_with_status).then(|| response.status().into());
         self.finish(&mut response, class, None, facts, progress);
-        if response.status().is_server_error() && exchange.limits.errors_expected {
+        if is_expected {
             self.route_metrics(facts).expected_error();
         }
         if facts.sticky_session.is_some() {
@@ -477,7 +489,7 @@ impl RouterCore {
         {
             exchange.routed.progress.node.iter().for_each(|node| node.count_loop());
         }
-        if exchange.limits.errors_expected {
+        if is_expected_error(exchange, response) {
             return;
         }
         if status.is_server_error() {

@@ -250,7 +250,7 @@ fn record_response(
     }
     let is_failure = (is_node_failure(status) && !is_busy)
         || (routed.pool.is_plain && status == StatusCode::INTERNAL_SERVER_ERROR);
-    let kind = if status.is_server_error() && exchange.limits.errors_expected {
+    let kind = if status.is_server_error() && crate::respond::is_expected_error(exchange, response) {
         ResponseKind::ExpectedError
     } else if is_failure {
         ResponseKind::Error

@@ -66,11 +66,20 @@ impl Context {
 
     pub(crate) fn plan_cleanup(&mut self, partition: Partition, transit: Transit) {
         let delay = match transit {
+            Transit::Taken { target, .. } if self.is_gone(target) => Duration::ZERO,
             Transit::Taken { .. } => self.options.cleanup_delay,
             Transit::Abandoned => Duration::ZERO,
             Transit::Arriving { .. } | Transit::Given { .. } => return,
         };
         self.leftovers.insert((self.io.now + delay, partition));
+    }
+
+    /// No delay helps a gone target, and an heir may wait for the cleanup.
+    pub(crate) fn hasten_cleanup_for_gone_targets(&mut self) {
+        for (at, partition) in std::mem::take(&mut self.leftovers) {
+            let is_orphaned = matches!(self.ledger.transits[&partition], Transit::Taken { target, .. } if self.is_gone(target));
+            self.leftovers.insert((if is_orphaned { self.io.now } else { at }, partition));
+        }
     }
 
     pub(crate) fn end_transit(&mut self, partition: Partition) {

@@ -341,6 +341,7 @@ impl StoreMover {
         self.context.view = view;
         self.context.io.push(Output::Wake);
         self.departures.retain(|target, _| !self.context.is_gone(*target));
+        self.context.hasten_cleanup_for_gone_targets();
         self.plan_at = self.context.io.now;
     }
 

@@ -1,6 +1,7 @@
 //! An S3 server with path-style addresses. `/BUCKET` is a bucket, and every longer path is an object.
 
 use std::fmt;
+use std::path::Path;
 
 use http::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LANGUAGE, ETAG, EXPIRES, HeaderName};
 use http::{HeaderMap, Method, StatusCode};
@@ -9,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use crate::client::{Client, Head, Response};
 use crate::error::StoreError;
-use crate::listing::Spool;
+use crate::listing::{Listing, Spool};
 use crate::path::StorePath;
 use crate::value::{Upload, Value};
 
@@ -41,7 +42,7 @@ const OBJECT_SETTINGS: [(&str, &str); 3] = [
 const KEPT_HEADERS: [&str; 3] =
     ["x-amz-server-side-encryption", "x-amz-storage-class", "x-amz-website-redirect-location"];
 /// No store has this bucket, and no policy names it. So only credentials for all buckets learn that it is missing.
-const MISSING_BUCKET: &[u8] = b"5f0c9b7e2a41d863-missing";
+const MISSING_BUCKET: &[u8] = b"5f0c9b7e2a41d863-missing/";
 
 /// How requests to an S3 server are signed and split.
 #[derive(Clone, PartialEq, Eq)]
@@ -59,6 +60,8 @@ pub struct S3Options {
 pub(crate) struct S3<'s> {
     pub(crate) client: &'s Client,
     pub(crate) options: &'s S3Options,
+    /// Where listings have their temporary files.
+    pub(crate) directory: &'s Path,
 }
 
 #[derive(Deserialize)]
@@ -85,6 +88,8 @@ struct Bucket {
 struct ObjectPage {
     #[serde(default)]
     contents: Vec<Object>,
+    #[serde(default)]
+    common_prefixes: Vec<CommonPrefix>,
     is_truncated: bool,
     next_continuation_token: Option<String>,
     /// Present if the server has encoded the keys, as it was asked to.
@@ -95,6 +100,12 @@ struct ObjectPage {
 #[serde(rename_all = "PascalCase")]
 struct Object {
     key: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct CommonPrefix {
+    prefix: String,
 }
 
 #[derive(Deserialize)]
@@ -120,20 +131,12 @@ impl S3<'_> {
     pub(crate) async fn list(&self, within: &StorePath, spool: &mut Spool) -> Result<(), StoreError> {
         if *within == StorePath::root() {
             self.list_buckets(spool).await?;
+            self.require_all_buckets().await?;
         } else if self.exists(&bucket_of(within)).await? {
             spool.push(&bucket_of(within)).await?;
         }
         while let Some(bucket) = spool.next_container(is_bucket).await? {
-            let mut token = None;
-            while let Some(page) = self.objects(&bucket, token.as_deref(), "1000").await? {
-                for path in page.paths(&bucket).filter(|path| path.is_within(within)) {
-                    spool.push(&path).await?;
-                }
-                if !page.is_truncated {
-                    break;
-                }
-                token = Some(next_token(token, page.next_continuation_token)?);
-            }
+            self.walk(&bucket.with_final_slash(), within, spool).await?;
         }
         Ok(())
     }
@@ -183,51 +186,73 @@ impl S3<'_> {
         if !self.exists(path).await? {
             return Ok(());
         }
-        if is_bucket(path)
-            && self.objects(path, None, "1").await?.is_some_and(|page| !page.is_last_and_empty())
-        {
+        if is_bucket(path) && self.list_folder(&path.with_final_slash()).await?.next().await?.is_some() {
             return Err(StoreError::NotEmpty(path.clone()));
         }
         self.send(Method::DELETE, path, &[]).await?.expect_deletion().await
     }
 
-    /// Whether an object at this path would hide others from listings, or be hidden itself, if the store hides nested names.
-    pub(crate) async fn is_nested(&self, path: &StorePath) -> Result<bool, StoreError> {
-        for directory in path.collections().skip(1).filter(|directory| directory != path) {
-            let name = directory.as_bytes().strip_suffix(b"/").unwrap_or_default();
-            if self.exists(&StorePath::new(name)).await? {
-                return Ok(true);
-            }
+    /// MinIO lists an object below the name of another one only if the listing begins there.
+    pub(crate) async fn list_below(&self, object: &StorePath) -> Result<Option<Listing>, StoreError> {
+        if is_bucket(object) || object.has_final_slash() {
+            return Ok(None);
         }
-        if is_bucket(path) || path.has_final_slash() {
-            return Ok(false);
+        let folder = object.with_final_slash();
+        if self.page(&folder, None).await?.is_none_or(|page| page.is_last_and_empty()) {
+            return Ok(None);
         }
-        let bucket = bucket_of(path);
-        let directory = path.with_final_slash();
-        let prefix = String::from_utf8_lossy(&directory.as_bytes()[bucket.as_bytes().len() + 1..]);
-        let query = [("list-type", "2"), ("max-keys", "1"), ("prefix", &*prefix)];
-        let Some(response) = self.send(Method::GET, &bucket, &query).await?.found().await? else {
-            return Ok(false);
-        };
-        Ok(!parse::<ObjectPage>(response).await?.is_last_and_empty())
+        self.list_folder(&folder).await.map(Some)
     }
 
-    /// Whether an object exists, and the first page of its bucket lacks it.
-    pub(crate) async fn hides(&self, path: &StorePath) -> Result<bool, StoreError> {
-        let bucket = bucket_of(path);
-        let page = self.objects(&bucket, None, "1000").await?;
-        let is_listed = page.is_some_and(|page| page.paths(&bucket).any(|listed| listed == *path));
-        Ok(!is_listed && self.exists(path).await?)
+    async fn list_folder(&self, folder: &StorePath) -> Result<Listing, StoreError> {
+        let mut spool = Spool::new(self.directory)?;
+        self.walk(folder, folder, &mut spool).await?;
+        spool.finish().await
+    }
+
+    /// Lists one folder at a time. In a listing of several, SeaweedFS 4.18 silently skips objects that follow emptied folders.
+    async fn walk(&self, top: &StorePath, within: &StorePath, spool: &mut Spool) -> Result<(), StoreError> {
+        let bucket = bucket_of(top);
+        let mut folders = Spool::new(self.directory)?;
+        folders.push(top).await?;
+        while let Some(folder) = folders.next_container(|_| true).await? {
+            let mut token = None;
+            while let Some(page) = self.page(&folder, token.as_deref()).await? {
+                for object in &page.contents {
+                    let path = page.path_of(&bucket, &object.key);
+                    if path.is_within(within) {
+                        spool.push(&path).await?;
+                    }
+                }
+                for CommonPrefix { prefix } in &page.common_prefixes {
+                    let inner = page.path_of(&bucket, prefix);
+                    if !inner.as_bytes().starts_with(folder.as_bytes()) || !inner.has_final_slash() {
+                        return Err(StoreError::Listing(format!("it names {inner} as a folder of {folder}")));
+                    }
+                    if inner != folder {
+                        folders.push(&inner).await?;
+                    }
+                }
+                if !page.is_truncated {
+                    break;
+                }
+                token = Some(next_token(token, page.next_continuation_token)?);
+            }
+        }
+        Ok(())
     }
 
     /// A server lists only the buckets that the credentials have rights to, and says nothing of the others.
-    async fn list_buckets(&self, spool: &mut Spool) -> Result<(), StoreError> {
-        match self.objects(&StorePath::new(MISSING_BUCKET), None, "1").await {
+    async fn require_all_buckets(&self) -> Result<(), StoreError> {
+        match self.page(&StorePath::new(MISSING_BUCKET), None).await {
             Err(StoreError::Credentials(..)) => {
-                return Err(StoreError::of_listing("the credentials must have rights to all buckets"));
+                Err(StoreError::of_listing("the credentials must have rights to all buckets"))
             }
-            result => result?,
-        };
+            result => result.map(drop),
+        }
+    }
+
+    async fn list_buckets(&self, spool: &mut Spool) -> Result<(), StoreError> {
         let mut token: Option<String> = None;
         loop {
             let query = Vec::from_iter(token.as_deref().map(|token| ("continuation-token", token)));
@@ -243,16 +268,21 @@ impl S3<'_> {
         }
     }
 
-    /// `None` if the bucket does not exist.
-    async fn objects(
-        &self,
-        bucket: &StorePath,
-        token: Option<&str>,
-        count_max: &str,
-    ) -> Result<Option<ObjectPage>, StoreError> {
+    /// The objects and folders in a folder, whose path ends with `/`. `None` if the bucket does not exist.
+    async fn page(&self, folder: &StorePath, token: Option<&str>) -> Result<Option<ObjectPage>, StoreError> {
+        let bucket = bucket_of(folder);
+        let prefix = String::from_utf8_lossy(&folder.as_bytes()[bucket.as_bytes().len() + 1..]);
         let mut query = Vec::from_iter(token.map(|token| ("continuation-token", token)));
-        query.extend([("encoding-type", "url"), ("list-type", "2"), ("max-keys", count_max)]);
-        let Some(response) = self.send(Method::GET, bucket, &query).await?.found().await? else {
+        query.extend([
+            ("delimiter", "/"),
+            ("encoding-type", "url"),
+            ("list-type", "2"),
+            ("max-keys", "1000"),
+        ]);
+        if !prefix.is_empty() {
+            query.push(("prefix", &prefix));
+        }
+        let Some(response) = self.send(Method::GET, &bucket, &query).await?.found().await? else {
             return Ok(None);
         };
         parse(response).await.map(Some)
@@ -404,15 +434,15 @@ impl S3<'_> {
 }
 
 impl ObjectPage {
-    fn paths(&self, bucket: &StorePath) -> impl Iterator<Item = StorePath> {
-        self.contents.iter().map(move |Object { key }| match self.encoding_type {
+    fn path_of(&self, bucket: &StorePath, key: &str) -> StorePath {
+        match self.encoding_type {
             Some(_) => StorePath::from_encoded(&format!("{bucket}/{}", key.replace('+', " "))),
             None => StorePath::new(&[bucket.as_bytes(), b"/", key.as_bytes()].concat()),
-        })
+        }
     }
 
     fn is_last_and_empty(&self) -> bool {
-        self.contents.is_empty() && !self.is_truncated
+        self.contents.is_empty() && self.common_prefixes.is_empty() && !self.is_truncated
     }
 }
 

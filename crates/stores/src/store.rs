@@ -88,24 +88,15 @@ impl Store {
         }
     }
 
-    /// Whether listings lack an object whose directory has the name of another object, as those of MinIO do. No move would
-    /// find such a value. The store needs its marker.
+    /// Lists the values that a listed value may hide from [`Self::list`]. `None` if there is none.
     ///
     /// # Errors
-    /// The store has failed.
-    pub async fn hides_nested_names(&self) -> Result<bool, StoreError> {
-        let StoreKind::S3(options) = &self.options.kind else { return Ok(false) };
-        let [_, inner] = nested_paths();
-        self.s3(options).hides(&inner).await
-    }
-
-    /// Whether an S3 object at this path would be the directory of other objects, or have an object as its directory.
-    ///
-    /// # Errors
-    /// The store has failed.
-    pub async fn is_nested(&self, path: &StorePath) -> Result<bool, StoreError> {
-        let StoreKind::S3(options) = &self.options.kind else { return Ok(false) };
-        self.s3(options).is_nested(path).await
+    /// Some path may be missing.
+    pub async fn list_hidden(&self, value: &StorePath) -> Result<Option<Listing>, StoreError> {
+        match &self.options.kind {
+            StoreKind::S3(options) => self.s3(options).list_below(value).await,
+            StoreKind::WebDav | StoreKind::Command(_) => Ok(None),
+        }
     }
 
     /// Copies a value to the same path below [`EVICTED_DIRECTORY`], where clients and moves do not find it.
@@ -151,12 +142,12 @@ impl Store {
         Ok(sent)
     }
 
-    /// Whether WebDAV has a collection under this name, with or without its final `/`.
+    /// What WebDAV has under this name. The result ends with `/` exactly if it is a collection.
     ///
     /// # Errors
     /// The store has failed.
-    pub async fn is_collection(&self, path: &StorePath) -> Result<bool, StoreError> {
-        Ok(webdav::find(&self.client, path).await?.is_some_and(|found| found.has_final_slash()))
+    pub async fn find(&self, path: &StorePath) -> Result<Option<StorePath>, StoreError> {
+        webdav::find(&self.client, path).await
     }
 
     /// Creates the collections of WebDAV that a path lies in.
@@ -199,15 +190,6 @@ impl Store {
     /// # Errors
     /// Like [`Self::write`].
     pub async fn write_marker(&self, text: &str) -> Result<(), StoreError> {
-        if let StoreKind::S3(_) = self.options.kind {
-            let [outer, inner] = nested_paths();
-            self.write(&outer, Value::of_bytes("-")).await?;
-            // A store that refuses such names hides none.
-            match self.write(&inner, Value::of_bytes("-")).await {
-                Ok(_) | Err(StoreError::Status { .. }) => {}
-                Err(error) => return Err(error),
-            }
-        }
         self.write(&marker_path(), Value::of_bytes(text.to_owned())).await.map(drop)
     }
 
@@ -231,13 +213,8 @@ impl Store {
     }
 
     fn s3<'s>(&'s self, options: &'s S3Options) -> S3<'s> {
-        S3 { client: &self.client, options }
+        S3 { client: &self.client, options, directory: &self.options.directory }
     }
-}
-
-/// Two objects that show whether listings have nested names. They come before all evicted values in a listing.
-fn nested_paths() -> [StorePath; 2] {
-    ["a", "a/b"].map(|name| StorePath::new(format!("{MARKER_DIRECTORY}/{name}").as_bytes()))
 }
 
 /// The name begins with a dot, so that the marker shows whether listings have such names.

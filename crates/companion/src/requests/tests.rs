@@ -1,7 +1,7 @@
 use super::*;
 
 const NGINX: Dialect = Dialect::WebDav { hides_dot_names: true };
-const S3: Dialect = Dialect::S3 { hides_nested_names: false };
+const S3: Dialect = Dialect::S3;
 
 /// The plan for `METHOD TARGET`, and headers like `|name: value`, in a few words.
 fn plan(dialect: Dialect, key: &str, request: &str) -> String {
@@ -31,6 +31,7 @@ fn plan(dialect: Dialect, key: &str, request: &str) -> String {
         Preparation::None => access,
         Preparation::ExamineCollection => format!("{access}, examined"),
         Preparation::CreateCollection(path) => format!("{access}, in {}", text(&path)),
+        Preparation::ExamineCollectionOfPool => format!("{access}, examined everywhere"),
         Preparation::ReadBatchDelete => format!("{access}, batch"),
         Preparation::Upload(step) => format!("{access}, {step:?}"),
     }
@@ -49,13 +50,13 @@ fn request_about_several_whole_paths_is_refused() {
         ("PUT /a%20b+c?x=1", "value /a b+c"),
         ("PUT /a/b%2Fc", "value /a/b/c, in /a/b/"),
         ("POST /a", "value /a"),
-        ("DELETE /a", "value /a, examined"),
+        ("DELETE /a", "value /a, examined everywhere"),
         ("DELETE /a|is: collection", "501"),
         ("DELETE /a/", "501"),
         ("DELETE /a%2f", "501"),
         ("GET /", "501"),
         ("PROPFIND /a/|depth: 1", "501"),
-        ("PROPFIND /a", "read, examined"),
+        ("PROPFIND /a", "read, examined everywhere"),
         ("PROPFIND /a|depth: 0", "read"),
         ("MKCOL /a", "Created"),
         ("MOVE /a|destination: http://host/b", "501"),

@@ -148,7 +148,10 @@ async fn redirect_to_the_final_slash_names_a_collection() {
         true => response(207, "", &format!("<multistatus>{}</multistatus>", member("/a/", "<collection/>"))),
         false => response(301, "location: /a/\r\n", ""),
     };
-    assert!(scripted(StoreKind::WebDav, respond).await.is_collection(&path("/a")).await.unwrap());
+    assert_eq!(
+        scripted(StoreKind::WebDav, respond).await.find(&path("/a")).await.unwrap(),
+        Some(path("/a/"))
+    );
 }
 
 #[tokio::test]
@@ -176,34 +179,21 @@ async fn s3_listing_fails_if_the_credentials_lack_rights_to_some_buckets() {
 }
 
 #[tokio::test]
-async fn s3_store_that_hides_nested_names_is_noticed_and_so_are_such_names() {
-    // The store has `a` and `a/b` beside its marker, and `/files/logs` and `/files/dir/x`.
+async fn s3_objects_below_the_name_of_an_object_are_found() {
     let respond = |head: &str| {
-        let target = head.split(' ').nth(1).unwrap();
-        let page = |contents| {
-            format!("<ListBucketResult><IsTruncated>false</IsTruncated>{contents}</ListBucketResult>")
-        };
-        match target.split_once('?').unwrap().0 {
-            "/ringway-marker" => response(200, "", &page("<Contents><Key>a</Key></Contents>")),
-            "/files" if target.contains("prefix=dir%2F&") => {
-                response(200, "", &page("<Contents><Key>dir/x</Key></Contents>"))
-            }
-            "/files" => response(200, "", &page("")),
-            "/ringway-marker/a/b" | "/files/logs" => response(200, "", ""),
-            _ => response(404, "", ""),
-        }
+        let contents =
+            if head.contains("prefix=logs%2F") { "<Contents><Key>logs/2027/a</Key></Contents>" } else { "" };
+        response(
+            200,
+            "",
+            &format!("<ListBucketResult><IsTruncated>false</IsTruncated>{contents}</ListBucketResult>"),
+        )
     };
     let store = scripted(s3_kind("secret"), respond).await;
-    assert!(store.hides_nested_names().await.unwrap());
-    for (name, is_nested) in [
-        ("logs/2027/a", true),
-        ("logs/a", true),
-        ("dir", true),
-        ("logs", false),
-        ("dir/y", false),
-        ("dir/", false),
-    ] {
-        assert_eq!(store.is_nested(&path(&format!("/files/{name}"))).await.unwrap(), is_nested, "{name}");
+    let mut hidden = store.list_hidden(&path("/files/logs")).await.unwrap().unwrap();
+    assert_eq!(hidden.next().await.unwrap(), Some(path("/files/logs/2027/a")));
+    for name in ["/files/log", "/files/logs/", "/files"] {
+        assert!(store.list_hidden(&path(name)).await.unwrap().is_none(), "{name}");
     }
 }
 

@@ -191,6 +191,28 @@ async fn values_move_between_seaweedfs_servers() {
 
 #[tokio::test]
 #[ignore = "needs SeaweedFS; `cargo xtask long stores` runs it"]
+async fn emptied_folders_of_seaweedfs_hide_no_object_from_a_listing_or_a_deletion() {
+    let server = Server::seaweedfs();
+    let store = server.store();
+    let kept = BTreeSet::from(["/files/a/z/f", "/files/z +%/ü/f", "/files/zz/"].map(path));
+    let emptied = Vec::from_iter((0..1_050).map(|number| path(&format!("/files/a/{number}/f"))));
+    for object in kept.iter().chain(&emptied) {
+        repeated(async || store.write(object, Value::of_bytes("")).await).await.unwrap();
+    }
+    for object in &emptied {
+        store.delete(object).await.unwrap();
+    }
+    let mut found = BTreeSet::from_iter(listed(&store, "/files").await.unwrap());
+    found.remove(&path("/files"));
+    assert_eq!(found, kept);
+    for object in kept.iter().skip(1) {
+        store.delete(object).await.unwrap();
+    }
+    assert!(matches!(store.delete(&path("/files")).await, Err(StoreError::NotEmpty(_))));
+}
+
+#[tokio::test]
+#[ignore = "needs SeaweedFS; `cargo xtask long stores` runs it"]
 async fn seaweedfs_keeps_metadata_and_what_no_copy_carries_is_named() {
     let server = Server::seaweedfs();
     let store = server.store();
