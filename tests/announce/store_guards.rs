@@ -112,7 +112,7 @@ fn emptied_store_serves_nothing_and_returns_only_evicted_and_empty() {
 #[ignore = "needs nginx"]
 fn former_owner_keeps_the_last_copies_of_an_evicted_stores_values() {
     let group = Group::new();
-    let (_stores, proxy) = founded(&group, 1, "--delete-after 1h", BY_PATH);
+    let (mut stores, proxy) = founded(&group, 1, "--delete-after 1h", BY_PATH);
     fill(&proxy, &numbered(20));
     let mut second = webdav(&group, 2, "");
     second.start(&group);
@@ -134,6 +134,15 @@ fn former_owner_keeps_the_last_copies_of_an_evicted_stores_values() {
             path
         );
     }
+    let mut third = webdav(&group, 3, "");
+    third.start(&group);
+    proxy.wait_for_list("s1 s3");
+    stores[0].stop();
+    let mut first = stores.remove(0).with("--delete-after 0s");
+    first.start(&group);
+    proxy.wait_for_list("s1 s3");
+    proxy.operate("drain s1");
+    proxy.wait_for_status("first save /ringway-marker/evicted");
 }
 
 #[test]

@@ -66,6 +66,7 @@ pub(crate) fn view(cluster: &ClusterView) -> Option<StoresView> {
         values_copied: member.report.values_copied,
         bytes_copied: member.report.bytes_copied,
         is_empty: member.report.is_empty && member.report.placement == placement,
+        has_evicted_values: member.report.has_evicted_values,
         problem: member.report.problem.as_deref().map(|problem| printable(problem).to_string()),
     };
     Some(StoresView {
@@ -155,7 +156,8 @@ fn of_store(store: &StoreView, member: &PoolMember<'_>, view: &StoresView) -> Op
             remedy,
         ));
     }
-    let remedy = format!("stop its companion; `ringway activate {name}` takes the drain back");
+    let step = store.warning_before_stop().unwrap_or("stop its companion");
+    let remedy = format!("{step}; `ringway activate {name}` takes the drain back");
     (store.phase == "leaving" && store.is_empty)
         .then(|| Finding::warning(Code::Drained, subject, format!("{name} is drained and empty"), remedy))
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `store-ledger` | format 1: the store's id, the founding, the key, the claims, the transits, and a checksum |
 //! | `store-stopped` | exists while no process runs, if the last one has left no write open |
+//! | `store-evicted` | exists once the store has set values of an evicted store aside |
 //! | `store-journals/MOVE` | each path that a move has copied, percent-encoded, on a line |
 //!
 //! The file of the ledger has two slots of a fixed size, each with a length and the ledger. They are overwritten in turn, so
@@ -29,6 +30,7 @@ const LEDGER_FILE: &str = "store-ledger";
 const STOPPED_FILE: &str = "store-stopped";
 /// The longest ledger has half of this size.
 const SLOT_BYTES: usize = 2 << 20;
+const EVICTED_FILE: &str = "store-evicted";
 const JOURNALS: &str = "store-journals";
 const LEDGER_START: &[u8] = b"ringway store ledger 1\n";
 
@@ -115,6 +117,14 @@ impl Directory {
 
     pub(crate) fn note_clean_stop(&self) -> io::Result<()> {
         fs::write(self.path.join(STOPPED_FILE), "")
+    }
+
+    pub(crate) fn note_evicted_values(&self) -> io::Result<()> {
+        fs::write(self.path.join(EVICTED_FILE), "")
+    }
+
+    pub(crate) fn has_evicted_values(&self) -> bool {
+        self.path.join(EVICTED_FILE).exists()
     }
 
     /// Has no buffer, so that a full disk fails this copy and no later save.

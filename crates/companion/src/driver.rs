@@ -186,9 +186,7 @@ impl Driver {
                 Task::CheckMarker => tasks::check_marker(&shared).await,
                 Task::List(listing) => listings.page(&shared, listing).await.map(TaskResult::Page),
                 Task::Copy { target, header, path, .. } => tasks::copy(&shared, target, header, path).await,
-                Task::SetAside(path) => {
-                    tasks::set_aside(&shared, &path).await.map(|()| TaskResult::Done).map_err(failed)
-                }
+                Task::SetAside(path) => tasks::set_aside(&shared, &path).await.map(|()| TaskResult::Done),
                 Task::Delete(path) => {
                     tasks::delete(&shared, &path).await.map(|()| TaskResult::Done).map_err(failed)
                 }

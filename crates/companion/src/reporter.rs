@@ -34,6 +34,7 @@ pub(crate) struct Reporter {
 
 impl Reporter {
     pub(crate) fn report(&mut self, shared: &Shared, facts: &DriverFacts) -> StoreReport {
+        let has_evicted_values = shared.directory.has_evicted_values();
         let mut state = shared.state();
         self.judge_routing(&mut state, shared.now(), facts.is_pool_settled);
         let State { mover, survey, .. } = &*state;
@@ -54,6 +55,7 @@ impl Reporter {
             bytes_copied: progress.bytes_copied,
             is_serving: mover.is_serving() && facts.save_problem.is_none(),
             is_empty: is_founded && mover.is_empty(),
+            has_evicted_values,
             is_misrouted: self.is_misrouted,
             problem: facts.save_problem.clone().or(of_moves).or(of_founding),
         }

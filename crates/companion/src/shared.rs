@@ -1,7 +1,7 @@
 //! The state that the workers and the driver share.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, Once, OnceLock};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use ringway_control::Founding;
@@ -31,7 +31,6 @@ pub(crate) struct Shared {
     pub(crate) founding: OnceLock<Founding>,
     /// Wakes the requests that wait.
     pub(crate) wake: Notify,
-    pub(crate) has_warned_of_evicted: Once,
     /// The deletion of a container excludes other writes of the companion to its partition.
     turns: [RwLock<()>; TURNS],
     started_at: Instant,
@@ -119,7 +118,6 @@ impl Shared {
             directory,
             founding: OnceLock::new(),
             wake: Notify::new(),
-            has_warned_of_evicted: Once::new(),
             turns: std::array::from_fn(|_| RwLock::new(())),
             started_at: Instant::now(),
             events,

@@ -91,22 +91,23 @@ pub(crate) async fn delete(shared: &Shared, path: &[u8]) -> Result<(), StoreErro
 }
 
 /// Like [`delete`], but the store keeps a copy of a value.
-pub(crate) async fn set_aside(shared: &Shared, path: &[u8]) -> Result<(), StoreError> {
+pub(crate) async fn set_aside(shared: &Shared, path: &[u8]) -> Result<(), Problem> {
     let Some((partition, _)) = shared.rules.locate(path) else { return Ok(()) };
     if shared.rules.is_container(path) {
-        return delete(shared, path).await;
+        return delete(shared, path).await.map_err(failed);
     }
-    shared.has_warned_of_evicted.call_once(|| {
+    if !shared.directory.has_evicted_values() {
         tracing::warn!(
             directory = EVICTED_DIRECTORY,
             "the store keeps its former values of an evicted store; they may be outdated, and clients do not get them"
         );
-    });
+        shared.directory.note_evicted_values().map_err(failed)?;
+    }
     // The turn includes the copy, so that the deletion of the container comes later.
     let _turn = shared.turn(partition).read().await;
     let path = StorePath::new(path);
-    shared.store.set_aside(&path).await?;
-    shared.store.delete(&path).await
+    shared.store.set_aside(&path).await.map_err(failed)?;
+    shared.store.delete(&path).await.map_err(failed)
 }
 
 /// A container is examined, and then deleted with all below it. No copy may come in between, and earlier deletions end first.

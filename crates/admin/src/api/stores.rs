@@ -38,6 +38,8 @@ pub struct StoreView {
     pub bytes_copied: u64,
     /// It owns nothing and has no leftovers, under the present placement.
     pub is_empty: bool,
+    /// It has set values of an evicted store aside, which may be their last copies.
+    pub has_evicted_values: bool,
     /// What keeps it from serving, or one of its moves from going on.
     pub problem: Option<String>,
 }
@@ -57,6 +59,16 @@ impl StoresView {
             "{left}, {} listed values left, {} values and {bytes} copied",
             sum(|it| it.values_left),
             sum(|it| it.values_copied)
+        )
+    }
+}
+
+impl StoreView {
+    /// What an operator must save before this store is switched off.
+    #[must_use]
+    pub fn warning_before_stop(&self) -> Option<&'static str> {
+        self.has_evicted_values.then_some(
+            "first save /ringway-marker/evicted, which may have the last copies of an evicted store's values",
         )
     }
 }

@@ -59,6 +59,8 @@ pub struct StoreReport {
     pub is_serving: bool,
     /// The store owns nothing, and has no leftovers.
     pub is_empty: bool,
+    /// The store has set values of an evicted store aside, which may be their last copies.
+    pub has_evicted_values: bool,
     /// Many requests come for other stores' keys, although nothing moves.
     pub is_misrouted: bool,
     /// What keeps the store from serving, or a move from going on.
@@ -129,7 +131,9 @@ impl Record for StoreReport {
         for number in numbers {
             put_varint(out, number);
         }
-        out.extend([self.is_serving, self.is_empty, self.is_misrouted].map(u8::from));
+        out.extend(
+            [self.is_serving, self.is_empty, self.has_evicted_values, self.is_misrouted].map(u8::from),
+        );
         let problem = truncate(self.problem.as_deref().unwrap_or_default(), PROBLEM_BYTES_MAX);
         out.extend((problem.len() as u16).to_be_bytes());
         out.extend(problem.as_bytes());
@@ -148,6 +152,7 @@ impl Record for StoreReport {
             bytes_copied: reader.number("bytes")?,
             is_serving: reader.flag("state")?,
             is_empty: reader.flag("state")?,
+            has_evicted_values: reader.flag("state")?,
             is_misrouted: reader.flag("state")?,
             problem: match reader.long_text("problem", PROBLEM_BYTES_MAX)? {
                 "" => None,

@@ -151,6 +151,7 @@ fn records_of_stores_are_read_as_written() {
         bytes_copied: 9,
         is_serving: true,
         is_empty: false,
+        has_evicted_values: true,
         is_misrouted: true,
         problem: Some("ü".repeat(1_000)),
     };

@@ -84,9 +84,10 @@ fn end(orders: &[OrderView], view: &StoresView) -> Option<String> {
     match orders {
         [drain] if drain.phase == "leaving" => {
             match view.stores.iter().find(|store| store.name == drain.node) {
-                Some(store) => {
-                    store.is_empty.then(|| format!("{} is empty, and may be switched off", store.name))
-                }
+                Some(store) => store.is_empty.then(|| match store.warning_before_stop() {
+                    Some(warning) => format!("{} owns no value; {warning}", store.name),
+                    None => format!("{} is empty, and may be switched off", store.name),
+                }),
                 None => view.is_settled.then(|| format!("{} has left the pool", drain.node)),
             }
         }
