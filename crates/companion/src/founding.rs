@@ -2,6 +2,7 @@
 //! The first founder makes the claims when no founder has a stray. No client reaches a store until then.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use futures_util::{TryStreamExt as _, stream};
@@ -95,8 +96,10 @@ async fn clear_strays(shared: &Shared, placement: u64, owners: &[StoreId]) -> Re
     let paths = stream::try_unfold(strays.paths, |mut paths| async {
         Ok(paths.next().await.map_err(failed)?.map(|path| (path, paths)))
     });
+    let kept_count = &AtomicU64::new(0);
     let clear = |path: StorePath| async move {
         if action == StrayAction::Move && !adopt(shared, placement, owners, &path).await? {
+            kept_count.fetch_add(1, Ordering::Relaxed);
             return Ok(());
         }
         match tasks::delete(shared, path.as_bytes()).await {
@@ -111,13 +114,14 @@ async fn clear_strays(shared: &Shared, placement: u64, owners: &[StoreId]) -> Re
         return Ok(());
     }
     let first = first_of(&mut left.paths).await?;
-    if shared.rules.is_container(first.as_bytes()) {
+    // A deletion may have revealed values that no owner has seen yet.
+    if shared.rules.is_container(first.as_bytes()) || kept_count.load(Ordering::Relaxed) < left.value_count {
         return Err(Problem::Busy);
     }
     Err(failed(format!(
         "the store has stray paths at which their owners have other values: {}, such as {first}; compare them, and start \
          its companion with `--strays delete` to keep the owners' values",
-        left.count
+        left.value_count
     )))
 }
 

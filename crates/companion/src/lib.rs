@@ -13,7 +13,7 @@
 //! |---|---|
 //! | `companion` | starts and stops the other parts |
 //! | `identity` | which store this is, by its marker |
-//! | `key`, `requests` | the key of a path, and what a request does at the store; both are pure |
+//! | `key`, `requests`, `object_names` | the key of a path, and what a request does at the store; all are pure |
 //! | `service`, `routers`, `uploads` | a client's request, on a worker thread |
 //! | `inbox`, `wire` | the messages of other companions, and their format |
 //! | `driver`, `reporter` | carries out the mover's outputs, follows gossip, and reports to it |
@@ -29,6 +29,7 @@ mod identity;
 mod inbox;
 mod key;
 mod listings;
+mod object_names;
 mod options;
 mod reporter;
 mod requests;

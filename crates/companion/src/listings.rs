@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use ringway_store_moves::{self as moves, Page, Problem, Scope};
-use ringway_stores::{Listing, Spool, Store, StoreError, StorePath};
+use ringway_stores::{Listing, Spool, StoreError, StorePath};
 use ringway_topology::Partition;
 
 use crate::shared::Shared;
@@ -40,30 +40,8 @@ pub(crate) struct Selection {
     pub(crate) paths: Listing,
     /// The number of paths that are not read yet.
     pub(crate) count: u64,
-    /// The listings of the values that earlier paths hide, the innermost last.
-    hidden: Vec<Listing>,
-}
-
-impl Selection {
-    /// With a store, each value is followed by those that it hides there. That costs a request for each S3 object, so it
-    /// happens only for selected paths, and page by page.
-    async fn next(&mut self, store: Option<&Store>) -> Result<Option<StorePath>, StoreError> {
-        let path = loop {
-            let Some(hidden) = self.hidden.last_mut() else {
-                let Some(path) = self.paths.next().await? else { return Ok(None) };
-                self.count -= 1;
-                break path;
-            };
-            match hidden.next().await? {
-                Some(path) => break path,
-                None => drop(self.hidden.pop()),
-            }
-        };
-        if let Some(store) = store {
-            self.hidden.extend(store.list_hidden(&path).await?);
-        }
-        Ok(Some(path))
-    }
+    /// The number of selected paths that are no containers.
+    pub(crate) value_count: u64,
 }
 
 impl Listings {
@@ -76,11 +54,11 @@ impl Listings {
                 self.open().by_cursor.remove(&cursor).expect("a listing lasts as long as its scope").selection
             }
         };
-        let store = listing.journal.is_none().then_some(&shared.store);
         let mut paths = Vec::new();
         while paths.len() < PAGE_PATHS_MAX
-            && let Some(path) = selection.next(store).await.map_err(failed)?
+            && let Some(path) = selection.paths.next().await.map_err(failed)?
         {
+            selection.count -= 1;
             paths.extend(
                 shared
                     .rules
@@ -90,7 +68,7 @@ impl Listings {
         }
         // The cleanup takes the paths of a page from its end.
         paths.reverse();
-        if selection.count == 0 && selection.hidden.is_empty() {
+        if selection.count == 0 {
             return Ok(Page { paths, next: None });
         }
         let scope = match &listing.scope {
@@ -146,6 +124,7 @@ pub(crate) async fn select(
     let mut containers = Spool::new(&shared.options.directory)?;
     let mut known_containers = HashSet::new();
     let mut count = 0;
+    let mut value_count = 0;
     while let Some(path) = all.next().await? {
         let Some((partition, key)) = shared.rules.locate(path.as_bytes()) else { continue };
         if !is_wanted(partition, &path) {
@@ -155,6 +134,7 @@ pub(crate) async fn select(
         if container.as_ref() != Some(&path) {
             selected.push(&path).await?;
             count += 1;
+            value_count += u64::from(!shared.rules.is_container(path.as_bytes()));
         }
         if known_containers.len() == KNOWN_CONTAINERS_MAX {
             known_containers.clear();
@@ -170,5 +150,5 @@ pub(crate) async fn select(
         selected.push(&container).await?;
         count += 1;
     }
-    Ok(Selection { paths: selected.finish().await?, count, hidden: Vec::new() })
+    Ok(Selection { paths: selected.finish().await?, count, value_count })
 }

@@ -12,17 +12,20 @@ use ringway_stores::{MARKER_DIRECTORY, StoreKind, keys_of_batch_delete};
 use ringway_topology::{KeyHasher, Partition};
 
 use crate::key::{KeyRule, PathKey};
+use crate::object_names;
 
 /// The `User-Agent` of a proxy's health checks.
 const HEALTH_CHECK: &[u8] = b"ringway-health-check";
 
 /// The headers by which a write gives an object something that no copy carries.
-const S3_SETTING_HEADERS: [&str; 9] = [
+const S3_SETTING_HEADERS: [&str; 10] = [
     "x-amz-grant-full-control",
     "x-amz-grant-read",
     "x-amz-grant-read-acp",
     "x-amz-grant-write",
     "x-amz-grant-write-acp",
+    // MinIO unpacks the body into objects whose names no move learns.
+    "x-amz-meta-snowball-auto-extract",
     "x-amz-object-lock-legal-hold",
     "x-amz-object-lock-mode",
     "x-amz-server-side-encryption-customer-key",
@@ -73,6 +76,8 @@ pub(crate) struct KeyedRequest {
     pub(crate) partition: Partition,
     pub(crate) access: Access,
     pub(crate) preparation: Preparation,
+    /// The canonical path of the S3 object that the request may create. No object may lie above or below it.
+    pub(crate) new_object: Option<Vec<u8>>,
 }
 
 /// What the owner does besides passing the request on.
@@ -104,7 +109,7 @@ pub(crate) struct Refusal {
     pub(crate) cause: &'static str,
 }
 
-const fn not_implemented(cause: &'static str) -> Refusal {
+pub(crate) const fn not_implemented(cause: &'static str) -> Refusal {
     Refusal { status: StatusCode::NOT_IMPLEMENTED, cause }
 }
 
@@ -200,7 +205,14 @@ impl PathRules {
                 (access, self.preparation(head, &path, key))
             }
         };
-        Ok(Plan::Keyed(KeyedRequest { partition, access, preparation }))
+        let is_step_of_upload =
+            matches!(preparation, Preparation::Upload(UploadStep::Part | UploadStep::End));
+        let creates_object = self.dialect == Dialect::S3
+            && matches!(access, Access::WriteValue(_))
+            && head.method != Method::DELETE
+            && !is_step_of_upload;
+        let new_object = creates_object.then(|| object_names::canonical(&path));
+        Ok(Plan::Keyed(KeyedRequest { partition, access, preparation, new_object }))
     }
 
     /// Refuses a path that the store may take for another one, because that one may have another owner.
@@ -239,6 +251,13 @@ impl PathRules {
             Dialect::WebDav { hides_dot_names: true } if path.windows(2).any(|pair| pair == b"/.") => Err(
                 not_implemented("the store lists no name that begins with a dot, so no move could carry it"),
             ),
+            Dialect::WebDav { .. }
+                if path.split(|byte| *byte == b'/').any(|name| name.starts_with(b".davfs.tmp")) =>
+            {
+                Err(not_implemented(
+                    "Apache lists no name that begins with `.davfs.tmp`, so no move could carry it",
+                ))
+            }
             Dialect::Plain if path.contains(&b'\n') => Err(not_implemented(
                 "the store's command cannot list a name with a line end, so no move could carry it",
             )),
@@ -347,8 +366,17 @@ where
         let is_one_value = head.method == Method::PUT;
         let access = if is_one_value { Access::WriteValue } else { Access::WriteKey };
         let is_batch_delete = head.method == Method::POST && has("delete");
+        if head.method == Method::POST && !is_batch_delete {
+            return Err(not_implemented(
+                "a form hides the name of its object from a move; use a presigned PUT",
+            ));
+        }
         let preparation = if is_batch_delete { Preparation::ReadBatchDelete } else { Preparation::None };
         return Ok((access(bucket.root.into()), preparation));
+    }
+    // MinIO then deletes all objects below the path.
+    if head.method == Method::DELETE && values("x-minio-force-delete").next().is_some() {
+        return Ok((Access::WriteKey(bucket.root.into()), Preparation::None));
     }
     let preparation = match *head.method {
         Method::POST if has("uploads") => Preparation::Upload(UploadStep::Begin),

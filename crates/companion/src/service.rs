@@ -24,8 +24,10 @@ use ringway_stores::{StoreError, StorePath};
 use tokio::time::{Instant, timeout_at};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::object_names::{nests_with, with_aliases};
 use crate::requests::{
     Dialect, KeyedRequest, Plan, Preparation, Refusal, RequestHead, UploadStep, access_of_batch_delete,
+    not_implemented,
 };
 use crate::routers::WorkerRouters;
 use crate::shared::{OpenRequest, Shared};
@@ -44,6 +46,8 @@ const KNOWN_COLLECTIONS_MAX: usize = 65_536;
 
 const NO_OWNER: Refusal =
     unavailable("the owner of this key does not serve; `ringway status` names the cause");
+
+const NO_EXAMINATION: Refusal = unavailable("the store does not say what the path is");
 
 pub(crate) struct Service {
     shared: Arc<Shared>,
@@ -109,6 +113,12 @@ impl Service {
                 Destination::Store(id) => OpenRequest::new(Arc::clone(&self.shared), id),
                 Destination::Peer(address) => break (self.routers.to_peer(address), None),
             };
+            if let Some(object) = &keyed.new_object
+                && let Err(refusal) = out_of_line(self.check_nesting(object)).await
+            {
+                open.settle();
+                return Err(refusal);
+            }
             match &keyed.preparation {
                 Preparation::None | Preparation::ReadBatchDelete => {}
                 Preparation::Upload(step) => {
@@ -127,8 +137,7 @@ impl Service {
                     let found = out_of_line(self.is_collection(request.uri().path(), asks_pool)).await;
                     if !matches!(found, Ok(false)) {
                         open.settle();
-                        is_collection =
-                            found.map_err(|_| unavailable("the store does not say what the path is"))?;
+                        is_collection = found.map_err(|_| NO_EXAMINATION)?;
                         continue;
                     }
                 }
@@ -163,7 +172,16 @@ impl Service {
         {
             return None;
         }
-        match state.mover.admit(self.shared.now(), request.partition, request.access.clone()) {
+        // The store shows a nested name only after its write, so two such writes take turns.
+        if let Some(object) = &request.new_object
+            && state.mover.open_accesses(request.partition).any(|open| nests_with(open, object))
+        {
+            state.awaits_write = true;
+            return None;
+        }
+        let is_s3 = self.shared.rules.dialect == Dialect::S3;
+        let access = if is_s3 { with_aliases(&request.access) } else { request.access.clone() };
+        match state.mover.admit(self.shared.now(), request.partition, access) {
             Admission::Serve(id) => {
                 state.served_count += 1;
                 Some(Destination::Store(id))
@@ -191,6 +209,16 @@ impl Service {
             }
             let limit = if waited < UPLOAD_WAIT_MAX { UPLOAD_WAIT_MAX } else { WAIT_MAX };
             let _ = timeout_at(started + limit, woken).await;
+        }
+    }
+
+    async fn check_nesting(&self, object: &[u8]) -> Result<(), Refusal> {
+        match self.shared.store.is_nested(&StorePath::new(object)).await {
+            Ok(false) => Ok(()),
+            Ok(true) => {
+                Err(not_implemented("no move could carry an object below the name of another object"))
+            }
+            Err(_) => Err(NO_EXAMINATION),
         }
     }
 

@@ -50,6 +50,8 @@ pub(crate) struct State {
     pub(crate) calls: BTreeMap<CallId, oneshot::Sender<Result<Response, Problem>>>,
     pub(crate) last_call: u64,
     pub(crate) uploads: Uploads,
+    /// A request waits for the end of another one.
+    pub(crate) awaits_write: bool,
     pub(crate) survey: Survey,
     pub(crate) served_count: u64,
     pub(crate) forwarded_count: u64,
@@ -105,6 +107,7 @@ impl Shared {
             calls: BTreeMap::new(),
             last_call: 0,
             uploads: Uploads::default(),
+            awaits_write: false,
             survey: Survey::default(),
             served_count: 0,
             forwarded_count: 0,
@@ -190,13 +193,19 @@ impl<S: AsRef<Shared>> OpenRequest<S> {
 
 impl<S: AsRef<Shared>> Drop for OpenRequest<S> {
     fn drop(&mut self) {
-        self.shared.as_ref().change(|state, now| match self.upload.take() {
-            Some((path, step)) if self.outcome == Outcome::Settled => {
-                for ended in state.uploads.note(now, path, step, self.id) {
-                    state.mover.end(now, ended, Outcome::Settled);
+        let shared = self.shared.as_ref();
+        shared.change(|state, now| {
+            match self.upload.take() {
+                Some((path, step)) if self.outcome == Outcome::Settled => {
+                    for ended in state.uploads.note(now, path, step, self.id) {
+                        state.mover.end(now, ended, Outcome::Settled);
+                    }
                 }
+                _ => state.mover.end(now, self.id, self.outcome),
             }
-            _ => state.mover.end(now, self.id, self.outcome),
+            if std::mem::take(&mut state.awaits_write) {
+                shared.wake.notify_waiters();
+            }
         });
     }
 }

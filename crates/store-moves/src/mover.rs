@@ -234,6 +234,11 @@ impl StoreMover {
         self.context.io.now < self.context.quiet_at || self.context.open.has_writes()
     }
 
+    /// What the open requests of a partition do.
+    pub fn open_accesses(&self, partition: Partition) -> impl Iterator<Item = &Access> {
+        self.context.open.accesses_in(partition)
+    }
+
     /// Whether the store owns nothing and has no leftovers, so that a drained one may be switched off.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -142,6 +142,10 @@ impl OpenRequests {
         self.in_partition(partition).find(|request| request.is_write()).map(|request| request.opened_at)
     }
 
+    pub(crate) fn accesses_in(&self, partition: Partition) -> impl Iterator<Item = &Access> {
+        self.in_partition(partition).map(|request| &request.access)
+    }
+
     fn in_partition(&self, partition: Partition) -> impl Iterator<Item = &OpenRequest> {
         let [first, last] = [0, u64::MAX].map(|number| RequestId { partition, number });
         self.open.range(first..=last).map(|(_, request)| request)

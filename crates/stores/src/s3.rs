@@ -3,7 +3,9 @@
 use std::fmt;
 use std::path::Path;
 
-use http::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LANGUAGE, ETAG, EXPIRES, HeaderName};
+use http::header::{
+    CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LANGUAGE, CONTENT_LENGTH, ETAG, EXPIRES, HeaderName,
+};
 use http::{HeaderMap, Method, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -148,6 +150,11 @@ impl S3<'_> {
         let Some(mut response) = self.send(Method::GET, path, &[]).await?.found().await? else {
             return Ok(None);
         };
+        // SeaweedFS responds for a folder as for an empty object.
+        let is_empty = response.headers.get(CONTENT_LENGTH).is_some_and(|length| length == "0");
+        if is_empty && !self.is_object(path).await? {
+            return Ok(None);
+        }
         for (header, what) in OBJECT_SETTINGS {
             if response.headers.get(header).is_some_and(|value| value != "0" && value != "OFF") {
                 return Err(StoreError::Uncopyable(path.clone(), what));
@@ -192,16 +199,27 @@ impl S3<'_> {
         self.send(Method::DELETE, path, &[]).await?.expect_deletion().await
     }
 
-    /// MinIO lists an object below the name of another one only if the listing begins there.
-    pub(crate) async fn list_below(&self, object: &StorePath) -> Result<Option<Listing>, StoreError> {
+    pub(crate) async fn is_nested(&self, object: &StorePath) -> Result<bool, StoreError> {
+        for folder in object.collections().skip(1) {
+            let name = StorePath::new(folder.as_bytes().strip_suffix(b"/").unwrap_or_default());
+            if self.is_object(&name).await? {
+                return Ok(true);
+            }
+        }
         if is_bucket(object) || object.has_final_slash() {
-            return Ok(None);
+            return Ok(false);
         }
-        let folder = object.with_final_slash();
-        if self.page(&folder, None).await?.is_none_or(|page| page.is_last_and_empty()) {
-            return Ok(None);
+        let below = self.page(&object.with_final_slash(), None, "1").await?;
+        Ok(below.is_some_and(|page| !page.is_last_and_empty()))
+    }
+
+    /// SeaweedFS responds to the `HEAD` of an emptied folder as for an object, so a listing must confirm it.
+    async fn is_object(&self, path: &StorePath) -> Result<bool, StoreError> {
+        if !self.exists(path).await? {
+            return Ok(false);
         }
-        self.list_folder(&folder).await.map(Some)
+        let Some(page) = self.page(path, None, "1").await? else { return Ok(false) };
+        Ok(page.contents.iter().any(|object| page.path_of(&bucket_of(path), &object.key) == *path))
     }
 
     async fn list_folder(&self, folder: &StorePath) -> Result<Listing, StoreError> {
@@ -217,7 +235,7 @@ impl S3<'_> {
         folders.push(top).await?;
         while let Some(folder) = folders.next_container(|_| true).await? {
             let mut token = None;
-            while let Some(page) = self.page(&folder, token.as_deref()).await? {
+            while let Some(page) = self.page(&folder, token.as_deref(), "1000").await? {
                 for object in &page.contents {
                     let path = page.path_of(&bucket, &object.key);
                     if path.is_within(within) {
@@ -244,7 +262,7 @@ impl S3<'_> {
 
     /// A server lists only the buckets that the credentials have rights to, and says nothing of the others.
     async fn require_all_buckets(&self) -> Result<(), StoreError> {
-        match self.page(&StorePath::new(MISSING_BUCKET), None).await {
+        match self.page(&StorePath::new(MISSING_BUCKET), None, "1").await {
             Err(StoreError::Credentials(..)) => {
                 Err(StoreError::of_listing("the credentials must have rights to all buckets"))
             }
@@ -268,16 +286,21 @@ impl S3<'_> {
         }
     }
 
-    /// The objects and folders in a folder, whose path ends with `/`. `None` if the bucket does not exist.
-    async fn page(&self, folder: &StorePath, token: Option<&str>) -> Result<Option<ObjectPage>, StoreError> {
-        let bucket = bucket_of(folder);
-        let prefix = String::from_utf8_lossy(&folder.as_bytes()[bucket.as_bytes().len() + 1..]);
+    /// The objects and folders whose paths begin like `start`. `None` if the bucket does not exist.
+    async fn page(
+        &self,
+        start: &StorePath,
+        token: Option<&str>,
+        count_max: &str,
+    ) -> Result<Option<ObjectPage>, StoreError> {
+        let bucket = bucket_of(start);
+        let prefix = String::from_utf8_lossy(&start.as_bytes()[bucket.as_bytes().len() + 1..]);
         let mut query = Vec::from_iter(token.map(|token| ("continuation-token", token)));
         query.extend([
             ("delimiter", "/"),
             ("encoding-type", "url"),
             ("list-type", "2"),
-            ("max-keys", "1000"),
+            ("max-keys", count_max),
         ]);
         if !prefix.is_empty() {
             query.push(("prefix", &prefix));

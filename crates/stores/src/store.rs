@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderValue, StatusCode};
 
 use crate::client::Client;
 use crate::error::StoreError;
@@ -88,14 +88,17 @@ impl Store {
         }
     }
 
-    /// Lists the values that a listed value may hide from [`Self::list`]. `None` if there is none.
+    /// Whether an S3 object at this path would be the folder of other objects, or have an object as its folder. MinIO lists no
+    /// such inner object, and SeaweedFS lists the outer one under another name.
     ///
     /// # Errors
-    /// Some path may be missing.
-    pub async fn list_hidden(&self, value: &StorePath) -> Result<Option<Listing>, StoreError> {
-        match &self.options.kind {
-            StoreKind::S3(options) => self.s3(options).list_below(value).await,
-            StoreKind::WebDav | StoreKind::Command(_) => Ok(None),
+    /// The store has failed.
+    pub async fn is_nested(&self, path: &StorePath) -> Result<bool, StoreError> {
+        let StoreKind::S3(options) = &self.options.kind else { return Ok(false) };
+        match self.s3(options).is_nested(path).await {
+            // The store takes no such name at all.
+            Err(StoreError::Status { status: StatusCode::BAD_REQUEST, .. }) => Ok(false),
+            result => result,
         }
     }
 

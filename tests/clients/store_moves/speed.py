@@ -27,7 +27,7 @@ LARGE_COUNT = 32
 VALUES_PER_DIRECTORY = 1_000
 # By default, rclone begins a WebDAV request only every 10 ms, and has four transfers.
 RCLONE_TUNED = ["--webdav-pacer-min-sleep", "0", "--transfers", "16"]
-LATENCY_COUNT = 50_000
+LATENCY_COUNT = 20_000
 QUIET_SECONDS = 10
 MIX = ["--keys", "10000", "--value-bytes", str(SMALL_BYTES), "--read-ratio", "0.9"]
 HOP_ROUNDS = 9

@@ -100,7 +100,11 @@ fn write_that_no_move_could_carry_is_refused() {
         ("GET /7/.hidden", "read"),
     ];
     check(NGINX, "/{id}/**", &table);
-    check(Dialect::WebDav { hides_dot_names: false }, "/{path...}", &[("PUT /.a", "value /.a")]);
+    check(
+        Dialect::WebDav { hides_dot_names: false },
+        "/{path...}",
+        &[("PUT /.a", "value /.a"), ("PUT /a/.davfs.tmp1", "501")],
+    );
     check(Dialect::Plain, "/{path...}", &[("PUT /a%0Ab", "501"), ("PUT /a/.b", "value /a/.b")]);
     check(Dialect::Plain, "/{id}/**", &[("MKCOL /7/a", "501"), ("PROPFIND /7/", "501")]);
 }
@@ -172,6 +176,8 @@ fn s3_request_stays_within_its_bucket() {
         ("PUT /b/a|x-amz-acl: private", "value /b/a"),
         ("PUT /b/a|x-amz-acl: public-read", "501"),
         ("PUT /b/a?acl", "501"),
+        ("POST /b", "501"),
+        ("DELETE /b/a/|x-minio-force-delete: true", "key /b"),
         ("PUT /b?versioning=", "501"),
         ("PUT /b/?analytics&id=1", "501"),
         ("DELETE /b?tagging", "key /b"),

@@ -179,25 +179,6 @@ async fn s3_listing_fails_if_the_credentials_lack_rights_to_some_buckets() {
 }
 
 #[tokio::test]
-async fn s3_objects_below_the_name_of_an_object_are_found() {
-    let respond = |head: &str| {
-        let contents =
-            if head.contains("prefix=logs%2F") { "<Contents><Key>logs/2027/a</Key></Contents>" } else { "" };
-        response(
-            200,
-            "",
-            &format!("<ListBucketResult><IsTruncated>false</IsTruncated>{contents}</ListBucketResult>"),
-        )
-    };
-    let store = scripted(s3_kind("secret"), respond).await;
-    let mut hidden = store.list_hidden(&path("/files/logs")).await.unwrap().unwrap();
-    assert_eq!(hidden.next().await.unwrap(), Some(path("/files/logs/2027/a")));
-    for name in ["/files/log", "/files/logs/", "/files"] {
-        assert!(store.list_hidden(&path(name)).await.unwrap().is_none(), "{name}");
-    }
-}
-
-#[tokio::test]
 async fn command_must_succeed_and_print_the_marker() {
     let marker = "echo ringway-marker/.id";
     let store = with_command(&format!("{marker}; printf './d/a\\n\\nd/\\n/d/b c\\nd/last'"));

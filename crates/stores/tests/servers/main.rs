@@ -190,6 +190,27 @@ async fn values_move_between_seaweedfs_servers() {
 }
 
 #[tokio::test]
+#[ignore = "needs SeaweedFS and rclone; `cargo xtask long stores` runs it"]
+async fn name_of_an_object_is_no_folder_and_that_of_a_folder_no_object() {
+    for server in [Server::seaweedfs(), Server::rclone_s3()] {
+        let store = server.store();
+        for object in ["/files/a b/logs", "/files/dir/x", "/files/emptied/x"].map(path) {
+            repeated(async || store.write(&object, Value::of_bytes("")).await).await.unwrap();
+        }
+        store.delete(&path("/files/emptied/x")).await.unwrap();
+        for folder in ["/files/dir", "/files/dir/", "/files/emptied"].map(path) {
+            assert!(store.read(&folder).await.unwrap().is_none(), "{folder}");
+        }
+        for name in ["a b/logs/2027/a", "a b/logs/", "a b", "dir"] {
+            assert!(store.is_nested(&path(&format!("/files/{name}"))).await.unwrap(), "{name}");
+        }
+        for name in ["", "a b/logs", "a b/log", "dir/y", "dir/", "emptied/y", "new/a/b"] {
+            assert!(!store.is_nested(&path(&format!("/files/{name}"))).await.unwrap(), "{name}");
+        }
+    }
+}
+
+#[tokio::test]
 #[ignore = "needs SeaweedFS; `cargo xtask long stores` runs it"]
 async fn emptied_folders_of_seaweedfs_hide_no_object_from_a_listing_or_a_deletion() {
     let server = Server::seaweedfs();
@@ -205,6 +226,7 @@ async fn emptied_folders_of_seaweedfs_hide_no_object_from_a_listing_or_a_deletio
     let mut found = BTreeSet::from_iter(listed(&store, "/files").await.unwrap());
     found.remove(&path("/files"));
     assert_eq!(found, kept);
+    assert!(store.read(&path("/files/zz/")).await.unwrap().is_some(), "a client has made this folder");
     for object in kept.iter().skip(1) {
         store.delete(object).await.unwrap();
     }
