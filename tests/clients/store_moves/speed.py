@@ -74,7 +74,7 @@ class Pair:
         os.sync()
 
     def warm_up(self) -> None:
-        """A virtual machine writes slowly to memory that it has never used. The first mover would pay for the others."""
+        """A virtual machine writes slowly to memory that it has never used. The first mover would pay for that."""
         os.sync()
         with tempfile.TemporaryFile(dir=self.example.directory) as file:
             for _ in range(self.count * self.value_bytes >> 20):
