@@ -17,12 +17,12 @@ const ONE_PATIENT_WORKER: &str = "edge: { workers: 1 }\nupstream: { total_timeou
 const NO_CHECKS: &str = "health: { check: none }";
 
 /// The pods `a`, `b` and `c`, and a proxy with further settings of `backends`. A gone pod keeps its keys for an hour.
-fn three_pods(more: &str, routes: &str) -> (FakeApi, [Server; 3], PodProxy) {
+fn three_pods(failover: bool, routes: &str) -> (FakeApi, [Server; 3], PodProxy) {
     let (api, pods) = (FakeApi::start(), ["a", "b", "c"].map(Server::start));
     pods.iter().for_each(|pod| api.set_pod(pod.name, pod.address, Ready));
-    let backends = format!("{}, hold_removed: 1h, {more}", api.source("service: cache, port: http"));
+    let backends = format!("{}, hold_removed: 1h", api.source("service: cache, port: http"));
     let mut proxy = PodProxy::with_file(&format!(
-        "backends: {{ failover: true, {backends} }}\nhold: {{ time: 10ms }}\n{routes}"
+        "backends: {{ failover: {failover}, {backends} }}\nhold: {{ time: 10ms }}\n{routes}"
     ));
     proxy.wait_for_backends("a b c");
     // The map shows a moment before the proxy is ready, and the hold is too short to hide that.
@@ -38,7 +38,7 @@ fn responders(proxy: &PodProxy) -> String {
 
 #[test]
 fn restarted_pod_gets_no_request_until_it_is_ready_and_then_all_its_keys() {
-    let (api, [_a, old, _c], proxy) = three_pods("", ROUTES);
+    let (api, [_a, old, _c], proxy) = three_pods(true, ROUTES);
     let (owners, new) = (proxy.responders("GET", KEYS), Server::start("b"));
     for (state, expected, status) in [
         (Some((old.address, Terminating)), "a b:drained c", "b"),
@@ -59,7 +59,7 @@ fn restarted_pod_gets_no_request_until_it_is_ready_and_then_all_its_keys() {
 
 #[test]
 fn gone_pod_gets_no_request_although_its_address_responds_and_all_others_are_down() {
-    let (api, [a, _b, c], proxy) = three_pods("", ROUTES);
+    let (api, [a, _b, c], proxy) = three_pods(true, ROUTES);
     api.delete("b");
     proxy.wait_for_backends("a b:stopped c");
     drop((a, c));
@@ -127,7 +127,7 @@ fn open_request_is_not_repeated_at_the_address_of_a_gone_pod() {
 
 #[test]
 fn pods_are_still_followed_after_a_reload_with_a_wrong_port() {
-    let (api, pods, proxy) = three_pods("", ROUTES);
+    let (api, pods, proxy) = three_pods(true, ROUTES);
     api.remove_pod("c");
     proxy.wait_for_backends("a b c:stopped");
     assert_has(&proxy.reload_with("port: http", "port: htpp"), "has no port `htpp`");
@@ -157,7 +157,7 @@ fn pool_with_a_new_placement_and_no_usable_list_does_not_keep_its_former_pods() 
 
 #[test]
 fn service_without_pods_sends_no_request_and_its_names_keep_their_keys() {
-    let (api, pods, proxy) = three_pods("", ROUTES);
+    let (api, pods, proxy) = three_pods(true, ROUTES);
     let owners = proxy.responders("GET", KEYS);
     pods.iter().for_each(|pod| api.remove_pod(pod.name));
     proxy.wait_for_status("the Service `cache` in the namespace `shop` has no pods");
@@ -170,7 +170,7 @@ fn service_without_pods_sends_no_request_and_its_names_keep_their_keys() {
 
 #[test]
 fn pods_serve_their_keys_while_all_of_them_terminate() {
-    let (api, pods, proxy) = three_pods("", ROUTES);
+    let (api, pods, proxy) = three_pods(true, ROUTES);
     let owners = proxy.responders("GET", KEYS);
     for (pod, expected) in pods.iter().zip(["a:drained b c", "a:drained b:drained c", "a b c"]) {
         api.set_pod(pod.name, pod.address, Terminating);
@@ -181,7 +181,7 @@ fn pods_serve_their_keys_while_all_of_them_terminate() {
 
 #[test]
 fn sticky_session_stays_at_a_terminating_pod_until_that_is_gone() {
-    let (api, pods, proxy) = three_pods("", "routes: [{ key: { sticky_cookie: visit } }]");
+    let (api, pods, proxy) = three_pods(true, "routes: [{ key: { sticky_cookie: visit } }]");
     let (login, _) =
         eventually("a session at b", || Some(Client::new().get(&proxy.url)).filter(|it| it.text() == "b"));
     let cookie = login.header("set-cookie").split(';').next().unwrap();
@@ -196,7 +196,7 @@ fn sticky_session_stays_at_a_terminating_pod_until_that_is_gone() {
 
 #[test]
 fn writes_to_a_store_with_one_copy_never_reach_another_pod() {
-    let (api, pods, proxy) = three_pods("failover: false", &format!("{ROUTES}\ncluster: {{ replicas: 1 }}"));
+    let (api, pods, proxy) = three_pods(false, &format!("{ROUTES}\ncluster: {{ replicas: 1 }}"));
     let owners = proxy.responders("POST", KEYS);
     api.set_pod("a", pods[0].address, Terminating);
     api.remove_pod("b");
