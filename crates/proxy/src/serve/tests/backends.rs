@@ -81,8 +81,9 @@ fn idempotent_request_is_resent_if_its_reused_connection_closed() {
 #[test]
 fn put_whose_response_is_lost_gives_a_connection_reset_error() {
     run(async {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
+        // The router dials the port again after the server's end, so no other test may get it.
+        let address = refused_addr().await;
+        let listener = tokio::net::TcpListener::bind(address).await.unwrap();
         let mut options = options();
         options.headers.plain_backends = true;
         let router = Cluster::derived(&[(address, Alive)]).router(options);
