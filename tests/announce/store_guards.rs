@@ -57,7 +57,7 @@ fn store_that_does_not_fit_its_pool_is_refused_with_the_next_step() {
 fn directory_above_the_keys_gets_501_at_every_owner_and_no_store_is_blamed() {
     let group = Group::new();
     let client = Client::new();
-    let (_stores, proxy) = founded(&group, 3, "", BY_PATH);
+    let (mut stores, proxy) = founded(&group, 3, "", BY_PATH);
     fill(&proxy, &Vec::from_iter((0..20).map(|number| format!("directory-{number}/value"))));
     for method in ["DELETE", "PROPFIND"] {
         let status = |path: &str| client.send(method, &url(&proxy, path), &[("Depth", "1")], b"").status;
@@ -70,6 +70,44 @@ fn directory_above_the_keys_gets_501_at_every_owner_and_no_store_is_blamed() {
     let expected = metrics.lines().filter(|line| line.starts_with("ringway_requests_expected_errors_total"));
     assert_eq!(expected.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum::<u64>(), 40);
     proxy.operate("status");
+
+    // The stopped store has some of these directories, and the owners of their names have not.
+    stores[2].stop();
+    proxy.wait_for_list("s1 s2 s3:left");
+    let companion = format!("http://{}", proxy.map()["nodes"][0]["data"].as_str().unwrap());
+    let only_there = places(&group).into_iter().filter(|it| it.1 == [3]);
+    std::thread::scope(|scope| {
+        for (path, _) in only_there {
+            let directory = format!("{companion}/{}", path.trim_end_matches("/value"));
+            scope.spawn(move || assert_eq!(Client::new().send("DELETE", &directory, &[], b"").status, 503));
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs nginx"]
+fn client_without_rights_cannot_tell_a_directory_from_a_missing_name() {
+    let group = Group::new();
+    let client = Client::new();
+    fs::write(group.path("credentials"), "mover:secret\n").unwrap();
+    fs::write(group.path("users"), "mover:{PLAIN}secret\n").unwrap();
+    let mut store = webdav(&group, 1, "--founders s1 --credentials credentials");
+    let guard = format!("auth_basic store; auth_basic_user_file {};", group.path("users").display());
+    configure(&group, 1, "root data;", &format!("root data; {guard}"));
+    store.start(&group);
+    let proxy = group.proxy("p1", BY_PATH);
+    proxy.wait_for_list("s1");
+    settle(&proxy);
+    let credentials = [("Authorization", "Basic bW92ZXI6c2VjcmV0")];
+    assert_eq!(client.send("PUT", &url(&proxy, "directory/value"), &credentials, b"v").status, 201);
+    for method in ["DELETE", "PROPFIND"] {
+        let [existing, missing] = ["directory", "missing"].map(|path| {
+            let response = client.send(method, &url(&proxy, path), &[], b"");
+            (response.status, response.text())
+        });
+        assert_eq!(existing, missing, "{method}");
+        assert_eq!(client.send(method, &url(&proxy, "directory"), &credentials, b"").status, 501, "{method}");
+    }
 }
 
 #[test]

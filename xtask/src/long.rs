@@ -119,6 +119,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "tracing" => tracing(),
         "companions" => companions(),
         "stores" => stores(),
+        "store-nesting" => store_nesting(),
         "store-seeds" => store_seeds(),
         "spellings" => moving_in("spellings", ("RINGWAY_SPELLINGS", SPELLINGS)),
         "access-rules" => access_rules(),
@@ -189,6 +190,7 @@ fn unknown(problem: &str) -> Result<()> {
          zones        local and fresh reads with Valkey in three zones, beside Envoy; the loss of a zone; needs micromamba\n  \
          redis-moves  100 real moves of keys while servers and proxies are killed; one beside `redis-cli --cluster rebalance`\n  \
          stores       values are listed, copied and deleted at nginx, rclone and SeaweedFS; needs micromamba\n  \
+         store-nesting  a drain of MinIO with objects below the names of other objects; needs micromamba\n  \
          store-moves [webdav|s3|command] [planned|crashes]  real stores grow and shrink under load; needs micromamba\n  \
          store-speed [small|large|latency|hop|scale]  moves beside rclone, and a companion beside nginx; needs micromamba\n  \
          store-seeds  {STORE_SEEDS} simulated schedules of companions that move the values of unchanged stores\n  \
@@ -504,14 +506,27 @@ fn stores() -> Result<()> {
 
 /// Takes nginx, SeaweedFS and the example's store from three to five to four stores, under load.
 fn store_moves(words: &[&str]) -> Result<()> {
+    let mut command = s3_script("tests/clients/store_moves/moves.py", words)?;
+    command.env("RINGWAY_WEED", tools::conda_program("seaweedfs=4", "weed")?);
+    run::check_command(command)
+}
+
+/// Drains a MinIO server that has objects below the names of other objects.
+fn store_nesting() -> Result<()> {
+    let mut command = s3_script("tests/clients/store_moves/nested.py", &[])?;
+    command.env("RINGWAY_MINIO", tools::conda_program("minio-server", "minio")?);
+    run::check_command(command)
+}
+
+/// Like [`store_script`], with boto3.
+fn s3_script(script: &str, arguments: &[&str]) -> Result<Command> {
     tools::install_missing(&[tools::PIP])?;
     let libraries = run::target_dir().join("tools/store-moves-libraries").display().to_string();
     let list = "tests/clients/store_moves/requirements.txt";
     check("python3", &["-m", "pip", "install", "--quiet", "--upgrade", "--target", &libraries, "-r", list])?;
-    let mut command = store_script("tests/clients/store_moves/moves.py", words)?;
-    command.env("RINGWAY_WEED", tools::conda_program("seaweedfs=4", "weed")?);
+    let mut command = store_script(script, arguments)?;
     command.env("PYTHONPATH", format!("examples:{libraries}"));
-    run::check_command(command)
+    Ok(command)
 }
 
 /// Measures moves between nginx servers beside rclone, and a companion's hop beside nginx's.

@@ -10,7 +10,7 @@
 //! The file of the ledger has two slots of a fixed size, each with a length and the ledger. They are overwritten in turn, so
 //! a save needs no free space. A store that has filled the disk could not be drained otherwise.
 
-use std::collections::btree_map::{BTreeMap, Entry};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::FileExt as _;
@@ -20,7 +20,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use ringway_codec::{put_bytes, put_varint};
 use ringway_control::Founding;
 use ringway_store_moves::{Ledger, MoveId, Ticket, Transit};
-use ringway_stores::StorePath;
+use ringway_stores::{Listing, PathFile, StorePath};
 use ringway_topology::StoreId;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -37,8 +37,8 @@ const LEDGER_START: &[u8] = b"ringway store ledger 1\n";
 #[derive(Debug)]
 pub(crate) struct Directory {
     path: PathBuf,
-    /// Every journal. Those of earlier processes have no open file.
-    journals: Mutex<BTreeMap<MoveId, Option<File>>>,
+    /// Every journal, also those of earlier processes.
+    journals: Mutex<BTreeMap<MoveId, PathFile>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,8 +54,9 @@ impl Directory {
         fs::create_dir_all(path.join(JOURNALS))?;
         let mut journals = BTreeMap::new();
         for entry in fs::read_dir(path.join(JOURNALS))? {
-            if let Ok(id) = u64::from_str_radix(&entry?.file_name().to_string_lossy(), 16) {
-                journals.insert(MoveId(id), None);
+            let entry = entry?;
+            if let Ok(id) = u64::from_str_radix(&entry.file_name().to_string_lossy(), 16) {
+                journals.insert(MoveId(id), PathFile::open(entry.path())?);
             }
         }
         Ok(Self { path: path.to_owned(), journals: Mutex::new(journals) })
@@ -74,10 +75,9 @@ impl Directory {
 
     /// Syncs the journals, and then replaces the ledger. After a crash, the old or the new one is there.
     pub(crate) fn save(&self, ledger: &LedgerFile) -> io::Result<()> {
-        let journals: io::Result<Vec<_>> = self.journals().values().flatten().map(File::try_clone).collect();
-        let journals = journals?;
+        let journals = Vec::from_iter(self.journals().values().cloned());
         if !journals.is_empty() {
-            journals.iter().try_for_each(File::sync_data)?;
+            journals.iter().try_for_each(PathFile::sync)?;
             File::open(self.path.join(JOURNALS))?.sync_all()?;
         }
         let encoded = ledger.encode();
@@ -127,26 +127,21 @@ impl Directory {
         self.path.join(EVICTED_FILE).exists()
     }
 
-    /// Has no buffer, so that a full disk fails this copy and no later save.
+    /// A crash loses the lines that a full disk has not taken. Their values then stay in the store as strays.
     pub(crate) fn append(&self, journal: MoveId, path: &StorePath) -> io::Result<()> {
         let mut journals = self.journals();
-        let file = match journals.entry(journal) {
-            Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(Some(File::create(self.path_of(journal))?)),
-        };
-        let file = file.as_ref().expect("a move ends with its process");
-        let length = file.metadata()?.len();
-        if let Err(error) = file.write_all_at(format!("{path}\n").as_bytes(), length) {
-            // Half a line would spoil the next one.
-            file.set_len(length)?;
-            return Err(error);
+        let file = journals.entry(journal).or_insert_with(|| PathFile::named(self.path_of(journal)));
+        if file.is_flush_due() {
+            file.flush()?;
         }
+        file.push(path);
         Ok(())
     }
 
-    /// `None` if the move has copied nothing.
-    pub(crate) fn read_journal(&self, journal: MoveId) -> io::Result<Option<File>> {
-        unless_missing(File::open(self.path_of(journal)))
+    /// A move that has copied nothing has an empty journal.
+    pub(crate) fn read_journal(&self, journal: MoveId) -> Listing {
+        let file = self.journals().get(&journal).cloned();
+        Listing::of_file(file.unwrap_or_else(|| PathFile::named(self.path_of(journal))))
     }
 
     pub(crate) fn journal_ids(&self) -> Vec<MoveId> {
@@ -155,14 +150,14 @@ impl Directory {
 
     pub(crate) fn remove_journal(&self, journal: MoveId) -> io::Result<()> {
         self.journals().remove(&journal);
-        fs::remove_file(self.path_of(journal))
+        unless_missing(fs::remove_file(self.path_of(journal))).map(drop)
     }
 
     fn path_of(&self, journal: MoveId) -> PathBuf {
         self.path.join(JOURNALS).join(format!("{:016x}", journal.0))
     }
 
-    fn journals(&self) -> MutexGuard<'_, BTreeMap<MoveId, Option<File>>> {
+    fn journals(&self) -> MutexGuard<'_, BTreeMap<MoveId, PathFile>> {
         self.journals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -316,8 +311,8 @@ mod tests {
         }
     }
 
-    #[test]
-    fn saved_journal_outlasts_a_crash_and_a_clean_stop_counts_once() {
+    #[tokio::test]
+    async fn saved_journal_outlasts_a_crash_and_a_clean_stop_counts_once() {
         let path = tempfile::tempdir().unwrap();
         let directory = Directory::open(path.path()).unwrap();
         directory.append(MoveId(3), &StorePath::new(b"/a\nb")).unwrap();
@@ -328,8 +323,8 @@ mod tests {
         let directory = Directory::open(path.path()).unwrap();
         assert_eq!(directory.read_ledger().unwrap(), Some(ledger_file()));
         assert_eq!(directory.journal_ids(), [MoveId(3)]);
-        let journal = directory.read_journal(MoveId(3)).unwrap().unwrap();
-        assert_eq!(io::read_to_string(journal).unwrap(), "/a%0Ab\n");
+        assert_eq!(fs::read_to_string(directory.path_of(MoveId(3))).unwrap(), "/a%0Ab\n");
+        assert_eq!(directory.read_journal(MoveId(3)).next().await.unwrap(), Some(StorePath::new(b"/a\nb")));
         assert!(directory.take_clean_stop().unwrap());
         assert!(!directory.take_clean_stop().unwrap());
     }

@@ -65,11 +65,10 @@ pub(crate) async fn receive(shared: &Arc<Shared>, request: Request<Body>) -> Res
         Ok(Message::Adopt { placement, path, metadata }) => {
             adopt(shared, placement, &path, value_of(metadata, body)).await
         }
-        Ok(Message::FindCollection(path)) => match shared.store.find(&StorePath::new(&path)).await {
-            Ok(Some(found)) if found.has_final_slash() => Ok(Reply::Response(moves::Response::Done)),
-            Ok(_) => Err(Problem::Busy),
-            Err(error) => Err(failed(error)),
-        },
+        Ok(Message::FindCollection(path)) => {
+            let found = shared.store.find(&StorePath::new(&path)).await.map_err(failed);
+            found.map(|found| Reply::HasCollection(found.is_some_and(|found| found.has_final_slash())))
+        }
         Err(cause) => Err(Problem::Failed(format!("its companion cannot read a message: {cause}"))),
     };
     Response::new(Body::from(wire::encode_result(&result)))

@@ -99,10 +99,7 @@ impl Listings {
 
 async fn begin(shared: &Shared, listing: &moves::Listing) -> Result<Selection, Problem> {
     let all = match (listing.journal, &listing.scope) {
-        (Some(journal), _) => match shared.directory.read_journal(journal).map_err(failed)? {
-            Some(file) => Ok(Listing::of_file(file)),
-            None => Spool::new(&shared.options.directory).map_err(failed)?.finish().await,
-        },
+        (Some(journal), _) => Ok(shared.directory.read_journal(journal)),
         (None, Scope::Partitions(_)) => shared.store.list(&StorePath::root()).await,
         (None, Scope::Key(_, key)) => shared.store.list(&StorePath::new(key)).await,
     };
@@ -120,8 +117,8 @@ pub(crate) async fn select(
     mut all: Listing,
     is_wanted: impl Fn(Partition, &StorePath) -> bool,
 ) -> Result<Selection, StoreError> {
-    let mut selected = Spool::new(&shared.options.directory)?;
-    let mut containers = Spool::new(&shared.options.directory)?;
+    let mut selected = Spool::new(&shared.options.directory);
+    let mut containers = Spool::new(&shared.options.directory);
     let mut known_containers = HashSet::new();
     let mut count = 0;
     let mut value_count = 0;
@@ -145,10 +142,10 @@ pub(crate) async fn select(
             containers.push(&container).await?;
         }
     }
-    let mut containers = containers.finish().await?;
+    let mut containers = containers.finish();
     while let Some(container) = containers.next().await? {
         selected.push(&container).await?;
         count += 1;
     }
-    Ok(Selection { paths: selected.finish().await?, count, value_count })
+    Ok(Selection { paths: selected.finish(), count, value_count })
 }

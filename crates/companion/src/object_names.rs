@@ -17,6 +17,14 @@ pub(crate) fn with_aliases(access: &Access) -> Access {
     if aliases.is_empty() { access.clone() } else { Access::WriteValues([paths, &aliases].concat()) }
 }
 
+/// Adds the bucket of the written objects, so that a move reads it again.
+pub(crate) fn with_bucket(access: &Access) -> Access {
+    let mut paths = written_paths(access).to_vec();
+    let bucket = paths[0].split(|byte| *byte == b'/').nth(1).unwrap_or_default();
+    paths.push([b"/", bucket].concat().into());
+    Access::WriteValues(paths)
+}
+
 /// Whether a request writes an object above or below this canonical path.
 pub(crate) fn nests_with(access: &Access, path: &[u8]) -> bool {
     let is_object = |path: &[u8]| path.iter().skip(1).any(|byte| *byte == b'/') && !path.ends_with(b"/");
@@ -47,6 +55,13 @@ mod tests {
         let both = ["/b//a///c", "/b/a/c"].map(|path| path.as_bytes().into());
         assert_eq!(write("/b//a///c"), Access::WriteValues(both.into()));
         assert_eq!(write("/b/a/"), Access::WriteValue(b"/b/a/"[..].into()));
+    }
+
+    #[test]
+    fn nested_write_notes_its_bucket_and_nests_with_no_further_object() {
+        let access = with_bucket(&write("/b/a/c"));
+        assert_eq!(access, Access::WriteValues(["/b/a/c", "/b"].map(|path| path.as_bytes().into()).into()));
+        assert!(!nests_with(&access, b"/b/d"));
     }
 
     #[test]

@@ -76,8 +76,10 @@ pub(crate) struct KeyedRequest {
     pub(crate) partition: Partition,
     pub(crate) access: Access,
     pub(crate) preparation: Preparation,
-    /// The canonical path of the S3 object that the request may create. No object may lie above or below it.
+    /// The canonical path of the S3 object that the request may create. Another object may lie above or below it.
     pub(crate) new_object: Option<Vec<u8>>,
+    /// The store has such another object.
+    pub(crate) is_nested: bool,
 }
 
 /// What the owner does besides passing the request on.
@@ -212,7 +214,7 @@ impl PathRules {
             && head.method != Method::DELETE
             && !is_step_of_upload;
         let new_object = creates_object.then(|| object_names::canonical(&path));
-        Ok(Plan::Keyed(KeyedRequest { partition, access, preparation, new_object }))
+        Ok(Plan::Keyed(KeyedRequest { partition, access, preparation, new_object, is_nested: false }))
     }
 
     /// Refuses a path that the store may take for another one, because that one may have another owner.

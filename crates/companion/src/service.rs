@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::HashSet;
+use std::fmt::Display;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
@@ -10,7 +11,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderValue, Request, Response, StatusCode, header};
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, Limited};
 use ringway_http::body::{Body, UnparsedHead, UploadContinues};
@@ -19,15 +20,14 @@ use ringway_http::http1::unparsed_head;
 use ringway_http::out_of_line;
 use ringway_proxy::body::{follow_body, keep_until_end};
 use ringway_proxy::{COMPANION_REFUSAL, UnansweredWrite};
-use ringway_store_moves::{Access, Admission, RequestId};
-use ringway_stores::{StoreError, StorePath};
+use ringway_store_moves::{Access, Admission, Problem, RequestId};
+use ringway_stores::StorePath;
 use tokio::time::{Instant, timeout_at};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::object_names::{nests_with, with_aliases};
+use crate::object_names::{nests_with, with_aliases, with_bucket};
 use crate::requests::{
     Dialect, KeyedRequest, Plan, Preparation, Refusal, RequestHead, UploadStep, access_of_batch_delete,
-    not_implemented,
 };
 use crate::routers::WorkerRouters;
 use crate::shared::{OpenRequest, Shared};
@@ -47,7 +47,7 @@ const KNOWN_COLLECTIONS_MAX: usize = 65_536;
 const NO_OWNER: Refusal =
     unavailable("the owner of this key does not serve; `ringway status` names the cause");
 
-const NO_EXAMINATION: Refusal = unavailable("the store does not say what the path is");
+const NO_TURN: Refusal = unavailable("a write of an object above or below this name has not ended");
 
 pub(crate) struct Service {
     shared: Arc<Shared>,
@@ -92,8 +92,15 @@ impl Service {
         connection: ConnectionInfo,
     ) -> Result<Response<Body>, Refusal> {
         let mut is_collection = false;
+        let mut outer_object = None;
         let (router, served) = loop {
-            let mut keyed = match self.plan(&mut request, is_collection)? {
+            let plan = match self.plan(&mut request, is_collection) {
+                Err(refusal) if is_collection => {
+                    return out_of_line(self.refuse_if_authorized(request, connection, refusal)).await;
+                }
+                plan => plan?,
+            };
+            let mut keyed = match plan {
                 Plan::Keyed(keyed) => keyed,
                 Plan::OwnStore => break (self.routers.to_store.clone(), None),
                 Plan::Created => return Ok(with_status(Response::default(), StatusCode::CREATED)),
@@ -104,20 +111,25 @@ impl Service {
                 let body = out_of_line(read_body(&mut request)).await?;
                 keyed.access = access_of_batch_delete(bucket, &body)?;
             }
+            keyed.is_nested = outer_object.is_some();
             let is_upload = begins_upload(&keyed, request.body());
             let destination = match self.admit(&keyed, is_upload) {
-                Some(destination) => destination,
-                None => out_of_line(self.wait(&keyed, is_upload)).await?,
+                Ok(destination) => destination,
+                Err(_) => out_of_line(self.wait(&keyed, is_upload)).await?,
             };
             let mut open = match destination {
                 Destination::Store(id) => OpenRequest::new(Arc::clone(&self.shared), id),
                 Destination::Peer(address) => break (self.routers.to_peer(address), None),
             };
             if let Some(object) = &keyed.new_object
-                && let Err(refusal) = out_of_line(self.check_nesting(object)).await
+                && outer_object.is_none()
             {
-                open.settle();
-                return Err(refusal);
+                let found = out_of_line(self.shared.store.outer_object(&StorePath::new(object))).await;
+                if !matches!(found, Ok(None)) {
+                    open.settle();
+                    outer_object = found.map_err(not_examined)?;
+                    continue;
+                }
             }
             match &keyed.preparation {
                 Preparation::None | Preparation::ReadBatchDelete => {}
@@ -137,7 +149,7 @@ impl Service {
                     let found = out_of_line(self.is_collection(request.uri().path(), asks_pool)).await;
                     if !matches!(found, Ok(false)) {
                         open.settle();
-                        is_collection = found.map_err(|_| NO_EXAMINATION)?;
+                        is_collection = found.map_err(not_examined)?;
                         continue;
                     }
                 }
@@ -146,6 +158,12 @@ impl Service {
         };
         let mut response = router.serve(request, connection).await;
         if let Some((open, keyed)) = served {
+            // The store judges the client first. So a client without rights neither learns of an object nor leaves a note.
+            if let Some(outer) = &outer_object
+                && response.status().is_success()
+            {
+                out_of_line(self.shared.store.note_outer_object(outer)).await.map_err(not_examined)?;
+            }
             end_with_response(open, keyed, &mut response);
         }
         Ok(response)
@@ -163,35 +181,39 @@ impl Service {
         })
     }
 
-    /// `None`: the request waits.
-    fn admit(&self, request: &KeyedRequest, may_await_switch: bool) -> Option<Destination> {
+    /// *Errors*: the request waits, and gets this refusal if that takes too long.
+    fn admit(&self, request: &KeyedRequest, may_await_switch: bool) -> Result<Destination, Refusal> {
         let mut state = self.shared.state();
         if may_await_switch
             && state.mover.is_about_to_switch(request.partition)
             && state.uploads.resting_in(request.partition).is_none()
         {
-            return None;
+            return Err(NO_OWNER);
         }
         // The store shows a nested name only after its write, so two such writes take turns.
         if let Some(object) = &request.new_object
             && state.mover.open_accesses(request.partition).any(|open| nests_with(open, object))
         {
             state.awaits_write = true;
-            return None;
+            return Err(NO_TURN);
         }
         let is_s3 = self.shared.rules.dialect == Dialect::S3;
-        let access = if is_s3 { with_aliases(&request.access) } else { request.access.clone() };
+        let mut access = if is_s3 { with_aliases(&request.access) } else { request.access.clone() };
+        if request.is_nested {
+            access = with_bucket(&access);
+        }
         match state.mover.admit(self.shared.now(), request.partition, access) {
             Admission::Serve(id) => {
                 state.served_count += 1;
-                Some(Destination::Store(id))
+                Ok(Destination::Store(id))
             }
             Admission::Forward(owner) => {
-                let address = state.peers.get(&owner)?.link.as_ref()?.address();
+                let link = state.peers.get(&owner).and_then(|peer| peer.link.as_ref());
+                let address = link.ok_or(NO_OWNER)?.address();
                 state.forwarded_count += 1;
-                Some(Destination::Peer(address))
+                Ok(Destination::Peer(address))
             }
-            Admission::Wait => None,
+            Admission::Wait => Err(NO_OWNER),
         }
     }
 
@@ -201,34 +223,36 @@ impl Service {
             let mut woken = pin!(self.shared.wake.notified());
             woken.as_mut().enable();
             let waited = started.elapsed();
-            if let Some(destination) = self.admit(request, is_upload && waited < UPLOAD_WAIT_MAX) {
-                return Ok(destination);
-            }
-            if waited >= WAIT_MAX {
-                return Err(NO_OWNER);
+            let admission = self.admit(request, is_upload && waited < UPLOAD_WAIT_MAX);
+            if admission.is_ok() || waited >= WAIT_MAX {
+                return admission;
             }
             let limit = if waited < UPLOAD_WAIT_MAX { UPLOAD_WAIT_MAX } else { WAIT_MAX };
             let _ = timeout_at(started + limit, woken).await;
         }
     }
 
-    async fn check_nesting(&self, object: &[u8]) -> Result<(), Refusal> {
-        match self.shared.store.is_nested(&StorePath::new(object)).await {
-            Ok(false) => Ok(()),
-            Ok(true) => {
-                Err(not_implemented("no move could carry an object below the name of another object"))
-            }
-            Err(_) => Err(NO_EXAMINATION),
+    /// Only the stores with values of a collection above the keys have it. So the owner of its name may have to ask them.
+    async fn is_collection(&self, path: &str, asks_pool: bool) -> Result<bool, Problem> {
+        let path = StorePath::from_encoded(path);
+        match self.shared.store.find(&path).await.map_err(tasks::failed)? {
+            Some(found) => Ok(found.has_final_slash()),
+            None if asks_pool => tasks::has_any_collection(&self.shared, &path).await,
+            None => Ok(false),
         }
     }
 
-    /// Only the stores with values of a collection above the keys have it. So the owner of its name may have to ask them.
-    async fn is_collection(&self, path: &str, asks_pool: bool) -> Result<bool, StoreError> {
-        let path = StorePath::from_encoded(path);
-        match self.shared.store.find(&path).await? {
-            Some(found) => Ok(found.has_final_slash()),
-            None => Ok(asks_pool && tasks::has_any_collection(&self.shared, &path).await),
-        }
+    /// The refusal reveals a collection. So a client that may not read its path gets the store's refusal of that read.
+    async fn refuse_if_authorized(
+        &self,
+        mut request: Request<Body>,
+        connection: ConnectionInfo,
+        refusal: Refusal,
+    ) -> Result<Response<Body>, Refusal> {
+        *request.method_mut() = Method::GET;
+        let response = self.routers.to_store.serve(request, connection).await;
+        let is_denied = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&response.status());
+        if is_denied { Ok(response) } else { Err(refusal) }
     }
 
     /// Uses the client's credentials, so that a client without rights creates nothing. After a failure, the store's response
@@ -253,6 +277,11 @@ impl Service {
         }
         known.insert(xxh3_64(path));
     }
+}
+
+fn not_examined(error: impl Display) -> Refusal {
+    tracing::debug!(%error, "a store has failed a request about a client's path");
+    unavailable("a store does not say what the path is; `ringway status` names the cause")
 }
 
 /// Whether a write may stay open for long. The parts of a multipart upload belong to one that is open already.

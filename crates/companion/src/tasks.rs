@@ -1,7 +1,6 @@
 //! The IO of the mover's tasks, apart from listings.
 
 use std::fmt::Display;
-use std::future::ready;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -20,7 +19,7 @@ use crate::shared::Shared;
 use crate::wire::{self, Claims, Message, Reply};
 
 /// Longest wait of a client's request for the replies of other companions.
-const QUESTION_TIME_MAX: Duration = Duration::from_secs(1);
+const QUESTION_TIME_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) fn failed(cause: impl ToString) -> Problem {
     Problem::Failed(cause.to_string())
@@ -50,13 +49,22 @@ pub(crate) async fn fetch_claims(shared: &Shared, from: StoreId) -> Result<Claim
     }
 }
 
-/// Whether another store has a collection. A store that does not respond in time has none, so that it fails no request here.
-pub(crate) async fn has_any_collection(shared: &Shared, path: &StorePath) -> bool {
+/// Whether another store has a collection. *Errors*: a store that may have it does not say so in time.
+pub(crate) async fn has_any_collection(shared: &Shared, path: &StorePath) -> Result<bool, Problem> {
     let message = Message::FindCollection(path.as_bytes().into());
     let others = Vec::from_iter(shared.state().peers.keys().copied().filter(|store| *store != shared.me));
-    let replies =
-        FuturesUnordered::from_iter(others.into_iter().map(|store| send(shared, store, &message, None)));
-    timeout(QUESTION_TIME_MAX, replies.any(|reply| ready(reply.is_ok()))).await.unwrap_or(false)
+    let ask = |store| timeout(QUESTION_TIME_MAX, send(shared, store, &message, None));
+    let mut replies = FuturesUnordered::from_iter(others.into_iter().map(ask));
+    let mut result = Ok(false);
+    while let Some(reply) = replies.next().await {
+        match reply.map_err(failed).flatten() {
+            Ok((Reply::HasCollection(true), _)) => return Ok(true),
+            Ok((Reply::HasCollection(false), _)) => {}
+            Ok((other, _)) => result = Err(unexpected(&other)),
+            Err(problem) => result = Err(problem),
+        }
+    }
+    result
 }
 
 pub(crate) async fn copy(

@@ -30,7 +30,7 @@ pub(crate) enum Message {
     Copy { header: CopyHeader, path: Path, metadata: Option<HeaderMap> },
     /// Write the stray value that follows, unless the path has one. Both founders must survey this placement.
     Adopt { placement: u64, path: Path, metadata: HeaderMap },
-    /// Respond with [`Response::Done`] if the store has this collection, and else with [`Problem::Busy`].
+    /// Say whether the store has this collection.
     FindCollection(Path),
 }
 
@@ -40,6 +40,7 @@ pub(crate) enum Reply {
     Response(Response),
     /// The store has these bytes at the path.
     Stored(Fingerprint),
+    HasCollection(bool),
 }
 
 impl Message {
@@ -118,6 +119,7 @@ pub(crate) fn encode_result(result: &Result<Reply, Problem>) -> Vec<u8> {
             out.push(3);
             out.extend(fingerprint.0.to_be_bytes());
         }
+        Ok(Reply::HasCollection(has_collection)) => out.extend([7, u8::from(*has_collection)]),
         Err(Problem::Busy) => out.push(4),
         Err(Problem::MoveInterrupted) => out.push(5),
         // A mover acts on no other problem of its peer, and only shows it.
@@ -140,6 +142,7 @@ pub(crate) fn decode_result(bytes: &[u8]) -> Result<Result<Reply, Problem>, &'st
         4 => Err(Problem::Busy),
         5 => Err(Problem::MoveInterrupted),
         6 => Err(Problem::Failed(String::from_utf8_lossy(reader.bytes(FIELD_BYTES_MAX)?).into_owned())),
+        7 => Ok(Reply::HasCollection(reader.u8()? != 0)),
         _ => return Err("an unknown kind of reply"),
     };
     reader.end().map(|()| result)

@@ -43,6 +43,9 @@ pub enum StoreError {
     /// A copy would lack something.
     #[error("no copy can carry the {1} of {0}")]
     Uncopyable(StorePath, &'static str),
+    /// Objects were written below the name of this one.
+    #[error("the store lists no object below the object {0}, so no copy can carry it; rename {0}")]
+    Nested(StorePath),
     /// A collection or bucket stays, because its deletion would take values with it.
     #[error("{0} is not deleted, because it is not empty")]
     NotEmpty(StorePath),

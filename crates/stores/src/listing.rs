@@ -3,56 +3,73 @@
 use std::io;
 use std::path::Path;
 
-use tokio::fs::File;
-use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, BufWriter, Lines};
+use bytes::BytesMut;
+use tokio::task::spawn_blocking;
 
 use crate::error::StoreError;
 use crate::path::StorePath;
+use crate::path_file::PathFile;
 use crate::store::MARKER_DIRECTORY;
-
-/// Each read or write of a file takes a turn of another thread.
-const BUFFER_BYTES: usize = 64 << 10;
 
 /// The paths of a complete listing. A collection or bucket comes before what it contains.
 #[derive(Debug)]
-pub struct Listing(Lines<BufReader<File>>);
+pub struct Listing {
+    file: PathFile,
+    /// Where `buffer` ends in the file.
+    offset: u64,
+    buffer: BytesMut,
+}
 
 /// A listing that is being made. The file is also the queue of the paths whose contents are yet to be listed.
 #[derive(Debug)]
 pub struct Spool {
-    writer: BufWriter<File>,
     queue: Listing,
-    result: Listing,
 }
 
 impl Listing {
-    /// The paths in a file that has one on each line, in the form in which they are shown.
+    /// The paths in a file.
     #[must_use]
-    pub fn of_file(file: std::fs::File) -> Self {
-        Self(BufReader::with_capacity(BUFFER_BYTES, File::from_std(file)).lines())
+    pub fn of_file(file: PathFile) -> Self {
+        Self { file, offset: 0, buffer: BytesMut::new() }
     }
 
-    /// The next path, or `None` after the last.
+    /// The next path, or `None` after the last. A line that a crash has cut is no path.
     ///
     /// # Errors
     /// The file cannot be read.
     pub async fn next(&mut self) -> Result<Option<StorePath>, StoreError> {
-        let line = self.0.next_line().await.map_err(of_file)?;
-        Ok(line.map(|line| StorePath::from_encoded(&line)))
+        loop {
+            if let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
+                let line = self.buffer.split_to(end + 1);
+                return Ok(Some(StorePath::from_encoded(&String::from_utf8_lossy(&line[..end]))));
+            }
+            let offset = self.offset;
+            let block = self.with_file(move |file| file.read(offset)).await?;
+            if block.is_empty() {
+                return Ok(None);
+            }
+            self.offset += block.len() as u64;
+            self.buffer.extend_from_slice(&block);
+        }
+    }
+
+    async fn with_file<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(PathFile) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let file = self.file.clone();
+        let result = spawn_blocking(|| work(file)).await.map_err(StoreError::of_listing)?;
+        result.map_err(|error| {
+            StoreError::Listing(format!("the companion's directory does not take the listing: {error}"))
+        })
     }
 }
 
 impl Spool {
     /// An empty listing, with its file in this directory.
-    ///
-    /// # Errors
-    /// The file cannot be made.
-    pub fn new(directory: &Path) -> Result<Self, StoreError> {
-        // Each handle has a position of its own. The name goes at the end of this function.
-        let file = tempfile::NamedTempFile::new_in(directory).map_err(of_file)?;
-        let open = || file.reopen().map_err(of_file);
-        let writer = BufWriter::with_capacity(BUFFER_BYTES, File::from_std(open()?));
-        Ok(Self { writer, queue: Listing::of_file(open()?), result: Listing::of_file(open()?) })
+    #[must_use]
+    pub fn new(directory: &Path) -> Self {
+        Self { queue: Listing::of_file(PathFile::unnamed(directory)) }
     }
 
     /// Adds a path, unless it belongs to the marker.
@@ -63,7 +80,11 @@ impl Spool {
         if path.segments().next() == Some(MARKER_DIRECTORY.as_bytes()) {
             return Ok(());
         }
-        self.writer.write_all(format!("{path}\n").as_bytes()).await.map_err(of_file)
+        self.queue.file.push(path);
+        if self.queue.file.is_flush_due() {
+            self.queue.with_file(|file| file.flush()).await?;
+        }
+        Ok(())
     }
 
     /// The next added path that is a container. Each is returned once.
@@ -71,7 +92,6 @@ impl Spool {
         &mut self,
         is_container: fn(&StorePath) -> bool,
     ) -> Result<Option<StorePath>, StoreError> {
-        self.writer.flush().await.map_err(of_file)?;
         while let Some(path) = self.queue.next().await? {
             if is_container(&path) {
                 return Ok(Some(path));
@@ -81,15 +101,8 @@ impl Spool {
     }
 
     /// The added paths, in their order.
-    ///
-    /// # Errors
-    /// The file cannot be written.
-    pub async fn finish(mut self) -> Result<Listing, StoreError> {
-        self.writer.flush().await.map_err(of_file)?;
-        Ok(self.result)
+    #[must_use]
+    pub fn finish(self) -> Listing {
+        Listing::of_file(self.queue.file)
     }
-}
-
-fn of_file(error: io::Error) -> StoreError {
-    StoreError::Listing(format!("the companion's directory does not take the listing: {error}"))
 }

@@ -1,12 +1,14 @@
 //! An S3 server with path-style addresses. `/BUCKET` is a bucket, and every longer path is an object.
 
+mod uncopyable;
+
 use std::fmt;
 use std::path::Path;
 
 use http::header::{
     CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LANGUAGE, CONTENT_LENGTH, ETAG, EXPIRES, HeaderName,
 };
-use http::{HeaderMap, Method, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -20,29 +22,11 @@ use crate::value::{Upload, Value};
 const SIGNATURE_SECONDS: u64 = 900;
 /// Largest number of parts of one upload, by the S3 API.
 const PARTS_MAX: u64 = 10_000;
-/// The settings of a bucket that no copy carries: the query, a word that the response has if the setting is in use, and its
-/// name in messages.
-const BUCKET_SETTINGS: [(&str, &str, &str); 10] = [
-    ("versioning", "<Status>", "versions"),
-    ("object-lock", "<ObjectLockEnabled>", "locks"),
-    ("policy", "Statement", "policy"),
-    ("lifecycle", "<Rule>", "lifecycle rules"),
-    ("cors", "<CORSRule>", "CORS rules"),
-    ("tagging", "<Tag>", "tags"),
-    ("encryption", "<SSEAlgorithm>", "default encryption"),
-    ("notification", "<Event>", "notifications"),
-    ("replication", "<Rule>", "replication rules"),
-    ("website", "<WebsiteConfiguration", "website"),
-];
-/// The headers of an object that has more than a copy carries, each with its name in messages.
-const OBJECT_SETTINGS: [(&str, &str); 3] = [
-    ("x-amz-tagging-count", "tags"),
-    ("x-amz-object-lock-mode", "lock"),
-    ("x-amz-object-lock-legal-hold", "lock"),
-];
 /// The beginnings of the names of S3's own headers that a copy keeps.
 const KEPT_HEADERS: [&str; 3] =
     ["x-amz-server-side-encryption", "x-amz-storage-class", "x-amz-website-redirect-location"];
+/// The beginning of the names of an object's checksums.
+const CHECKSUM: &str = "x-amz-checksum-";
 /// No store has this bucket, and no policy names it. So only credentials for all buckets learn that it is missing.
 const MISSING_BUCKET: &[u8] = b"5f0c9b7e2a41d863-missing/";
 
@@ -143,11 +127,24 @@ impl S3<'_> {
         Ok(())
     }
 
+    /// Like [`Self::fetch`], but fails if a copy would lack something.
     pub(crate) async fn read(&self, path: &StorePath) -> Result<Option<Value>, StoreError> {
+        let Some(value) = self.fetch(path).await? else { return Ok(None) };
         if is_bucket(path) {
-            return self.read_bucket(path).await;
+            self.check_bucket(path).await?;
         }
-        let Some(mut response) = self.send(Method::GET, path, &[]).await?.found().await? else {
+        self.check_acl(path).await?;
+        Ok(Some(value))
+    }
+
+    pub(crate) async fn fetch(&self, path: &StorePath) -> Result<Option<Value>, StoreError> {
+        if is_bucket(path) {
+            return Ok(self.exists(path).await?.then(|| Value::of_bytes("")));
+        }
+        let mut headers = HeaderMap::new();
+        headers.insert("x-amz-checksum-mode", HeaderValue::from_static("ENABLED"));
+        let head = self.signed(Method::GET, path, &[], &headers)?;
+        let Some(mut response) = self.client.send(head, "").await?.found().await? else {
             return Ok(None);
         };
         // SeaweedFS responds for a folder as for an empty object.
@@ -155,14 +152,16 @@ impl S3<'_> {
         if is_empty && !self.is_object(path).await? {
             return Ok(None);
         }
-        for (header, what) in OBJECT_SETTINGS {
-            if response.headers.get(header).is_some_and(|value| value != "0" && value != "OFF") {
-                return Err(StoreError::Uncopyable(path.clone(), what));
-            }
-        }
+        uncopyable::check_object(path, &response.headers)?;
+        // A checksum like `…-3` is that of three parts, and a copy has other parts.
+        let has_checksum_of_parts = response
+            .headers
+            .iter()
+            .any(|(name, value)| is_checksum(name) && value.as_bytes().contains(&b'-'));
         let is_kept = |name: &HeaderName| {
             [CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LANGUAGE, EXPIRES].contains(name)
                 || KEPT_HEADERS.iter().any(|start| name.as_str().starts_with(start))
+                || (is_checksum(name) && !has_checksum_of_parts)
         };
         // Only some servers name the default class.
         if response.headers.get("x-amz-storage-class").is_some_and(|class| class == "STANDARD") {
@@ -171,12 +170,17 @@ impl S3<'_> {
         Value::of_response(path, response, is_kept).map(Some)
     }
 
+    /// Takes the checksums out of the value's headers, because only some servers keep them.
     pub(crate) async fn write(
         &self,
         path: &StorePath,
-        headers: &HeaderMap,
+        headers: &mut HeaderMap,
         (upload, length): (&mut Upload, u64),
     ) -> Result<(), StoreError> {
+        let with_checksums = headers.clone();
+        for name in with_checksums.keys().filter(|name| is_checksum(name)) {
+            headers.remove(name);
+        }
         self.create_bucket(&bucket_of(path)).await?;
         if is_bucket(path) {
             return Ok(());
@@ -184,7 +188,7 @@ impl S3<'_> {
         if length > self.options.part_bytes {
             return self.write_in_parts(path, headers, upload, length).await;
         }
-        let head = self.signed(Method::PUT, path, &[], headers)?;
+        let head = self.signed(Method::PUT, path, &[], &with_checksums)?;
         self.client.upload(head, upload, length).await?.expect_success().await
     }
 
@@ -199,20 +203,6 @@ impl S3<'_> {
         self.send(Method::DELETE, path, &[]).await?.expect_deletion().await
     }
 
-    pub(crate) async fn is_nested(&self, object: &StorePath) -> Result<bool, StoreError> {
-        for folder in object.collections().skip(1) {
-            let name = StorePath::new(folder.as_bytes().strip_suffix(b"/").unwrap_or_default());
-            if self.is_object(&name).await? {
-                return Ok(true);
-            }
-        }
-        if is_bucket(object) || object.has_final_slash() {
-            return Ok(false);
-        }
-        let below = self.page(&object.with_final_slash(), None, "1").await?;
-        Ok(below.is_some_and(|page| !page.is_last_and_empty()))
-    }
-
     /// SeaweedFS responds to the `HEAD` of an emptied folder as for an object, so a listing must confirm it.
     async fn is_object(&self, path: &StorePath) -> Result<bool, StoreError> {
         if !self.exists(path).await? {
@@ -223,15 +213,15 @@ impl S3<'_> {
     }
 
     async fn list_folder(&self, folder: &StorePath) -> Result<Listing, StoreError> {
-        let mut spool = Spool::new(self.directory)?;
+        let mut spool = Spool::new(self.directory);
         self.walk(folder, folder, &mut spool).await?;
-        spool.finish().await
+        Ok(spool.finish())
     }
 
     /// Lists one folder at a time. In a listing of several, SeaweedFS 4.18 silently skips objects that follow emptied folders.
     async fn walk(&self, top: &StorePath, within: &StorePath, spool: &mut Spool) -> Result<(), StoreError> {
         let bucket = bucket_of(top);
-        let mut folders = Spool::new(self.directory)?;
+        let mut folders = Spool::new(self.directory);
         folders.push(top).await?;
         while let Some(folder) = folders.next_container(|_| true).await? {
             let mut token = None;
@@ -316,25 +306,6 @@ impl S3<'_> {
             return Ok(false);
         };
         response.bytes().await.map(|_| true)
-    }
-
-    async fn read_bucket(&self, bucket: &StorePath) -> Result<Option<Value>, StoreError> {
-        if !self.exists(bucket).await? {
-            return Ok(None);
-        }
-        for (query, sign, what) in BUCKET_SETTINGS {
-            let response = self.send(Method::GET, bucket, &[(query, "")]).await?;
-            if [StatusCode::NOT_IMPLEMENTED, StatusCode::METHOD_NOT_ALLOWED].contains(&response.status) {
-                continue;
-            }
-            let Some(response) = response.found().await? else { continue };
-            let text = String::from_utf8_lossy(&response.bytes().await?).into_owned();
-            // A server that does not know the query lists the bucket, whose keys may have any word.
-            if text.contains(sign) && !text.contains("<ListBucketResult") {
-                return Err(StoreError::Uncopyable(bucket.clone(), what));
-            }
-        }
-        Ok(Some(Value::of_bytes("")))
     }
 
     async fn create_bucket(&self, bucket: &StorePath) -> Result<(), StoreError> {
@@ -479,6 +450,12 @@ impl fmt::Debug for S3Options {
 /// No object has an empty key, so servers take `/BUCKET/` for the bucket, too.
 fn is_bucket(path: &StorePath) -> bool {
     path.with_final_slash().segments().count() == 2
+}
+
+fn is_checksum(name: &HeaderName) -> bool {
+    name.as_str()
+        .strip_prefix(CHECKSUM)
+        .is_some_and(|rest| rest.starts_with("crc") || rest.starts_with("sha"))
 }
 
 fn bucket_of(path: &StorePath) -> StorePath {

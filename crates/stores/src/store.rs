@@ -68,13 +68,13 @@ impl Store {
     /// # Errors
     /// Some path may be missing.
     pub async fn list(&self, within: &StorePath) -> Result<Listing, StoreError> {
-        let mut spool = Spool::new(&self.options.directory)?;
+        let mut spool = Spool::new(&self.options.directory);
         match &self.options.kind {
             StoreKind::WebDav => webdav::list(&self.client, within, &mut spool).await?,
             StoreKind::S3(options) => self.s3(options).list(within, &mut spool).await?,
             StoreKind::Command(text) => command::list(text, within, &mut spool, self.options.timeout).await?,
         }
-        spool.finish().await
+        Ok(spool.finish())
     }
 
     /// Whether listings lack each name that begins with a dot. No move would find such a value. The store needs its marker.
@@ -88,18 +88,26 @@ impl Store {
         }
     }
 
-    /// Whether an S3 object at this path would be the folder of other objects, or have an object as its folder. MinIO lists no
-    /// such inner object, and SeaweedFS lists the outer one under another name.
+    /// The S3 object that would have others below its name, if this path were an object. MinIO lists no such inner object.
     ///
     /// # Errors
     /// The store has failed.
-    pub async fn is_nested(&self, path: &StorePath) -> Result<bool, StoreError> {
-        let StoreKind::S3(options) = &self.options.kind else { return Ok(false) };
-        match self.s3(options).is_nested(path).await {
+    pub async fn outer_object(&self, path: &StorePath) -> Result<Option<StorePath>, StoreError> {
+        let StoreKind::S3(options) = &self.options.kind else { return Ok(None) };
+        match self.s3(options).outer_object(path).await {
             // The store takes no such name at all.
-            Err(StoreError::Status { status: StatusCode::BAD_REQUEST, .. }) => Ok(false),
+            Err(StoreError::Status { status: StatusCode::BAD_REQUEST, .. }) => Ok(None),
             result => result,
         }
+    }
+
+    /// Lets each read of an [outer object](Self::outer_object)'s bucket fail while that object exists.
+    ///
+    /// # Errors
+    /// The store may lack the note.
+    pub async fn note_outer_object(&self, outer: &StorePath) -> Result<(), StoreError> {
+        let StoreKind::S3(options) = &self.options.kind else { return Ok(()) };
+        self.s3(options).note_outer_object(outer).await
     }
 
     /// Copies a value to the same path below [`EVICTED_DIRECTORY`], where clients and moves do not find it.
@@ -107,7 +115,7 @@ impl Store {
     /// # Errors
     /// The store may lack the copy.
     pub async fn set_aside(&self, path: &StorePath) -> Result<(), StoreError> {
-        let Some(value) = self.read(path).await? else { return Ok(()) };
+        let Some(value) = self.fetch(path).await? else { return Ok(()) };
         let aside = StorePath::new(&[EVICTED_DIRECTORY.as_bytes(), path.as_bytes()].concat());
         self.write(&aside, value).await.map(drop)
     }
@@ -135,7 +143,9 @@ impl Store {
             StoreKind::WebDav => {
                 webdav::write(&self.client, path, &mut headers, (&mut upload, length)).await?
             }
-            StoreKind::S3(options) => self.s3(options).write(path, &headers, (&mut upload, length)).await?,
+            StoreKind::S3(options) => {
+                self.s3(options).write(path, &mut headers, (&mut upload, length)).await?
+            }
             StoreKind::Command(_) => {
                 command::write(&self.client, path, &headers, (&mut upload, length)).await?
             }
@@ -180,7 +190,7 @@ impl Store {
     /// The store has failed.
     pub async fn read_marker(&self) -> Result<Option<String>, StoreError> {
         let path = marker_path();
-        let Some(value) = self.read(&path).await? else { return Ok(None) };
+        let Some(value) = self.fetch(&path).await? else { return Ok(None) };
         if value.length > MARKER_BYTES_MAX {
             return Err(StoreError::Altered(path, "length".to_owned()));
         }
@@ -196,6 +206,15 @@ impl Store {
         self.write(&marker_path(), Value::of_bytes(text.to_owned())).await.map(drop)
     }
 
+    /// Like [`Self::read`], without the requests that look for what no copy carries.
+    async fn fetch(&self, path: &StorePath) -> Result<Option<Value>, StoreError> {
+        match &self.options.kind {
+            StoreKind::WebDav => webdav::fetch(&self.client, path).await,
+            StoreKind::S3(options) => self.s3(options).fetch(path).await,
+            StoreKind::Command(_) => command::read(&self.client, path).await,
+        }
+    }
+
     async fn verify(
         &self,
         path: &StorePath,
@@ -203,7 +222,7 @@ impl Store {
         sent: Fingerprint,
     ) -> Result<(), StoreError> {
         let altered = |what: &str| StoreError::Altered(path.clone(), what.to_owned());
-        let stored = self.read(path).await?.ok_or_else(|| altered("path"))?;
+        let stored = self.fetch(path).await?.ok_or_else(|| altered("path"))?;
         if let Some(name) =
             headers.keys().find(|name| stored.headers.get_all(*name) != headers.get_all(*name))
         {

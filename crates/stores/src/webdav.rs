@@ -5,8 +5,9 @@ use std::path::Path;
 use futures_util::TryStreamExt as _;
 use http::header::{CONTENT_TYPE, DATE, LAST_MODIFIED};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use quick_xml::Reader;
+use quick_xml::NsReader;
 use quick_xml::events::Event;
+use quick_xml::name::{Namespace, ResolveResult};
 use tokio_util::io::StreamReader;
 
 use crate::client::{Client, Head};
@@ -16,13 +17,24 @@ use crate::path::StorePath;
 use crate::store::marker_path;
 use crate::value::{Chunks, Upload, Value};
 
-const QUESTION: &str =
+const ASK_KIND: &str =
     r#"<?xml version="1.0" encoding="utf-8"?><propfind xmlns="DAV:"><prop><resourcetype/></prop></propfind>"#;
+const ASK_ALL: &str = r#"<?xml version="1.0" encoding="utf-8"?><propfind xmlns="DAV:"><allprop/></propfind>"#;
+/// The namespaces of the properties that servers compute. A client has set any other property.
+const LIVE_NAMESPACES: [&str; 2] = ["DAV:", "http://apache.org/dav/props/"];
+
+/// What the store has under a name.
+struct Resource {
+    path: StorePath,
+    has_dead_property: bool,
+}
 
 /// The response to a `PROPFIND`, which is read as it arrives.
 struct Multistatus {
-    reader: Reader<StreamReader<Chunks, bytes::Bytes>>,
+    reader: NsReader<StreamReader<Chunks, bytes::Bytes>>,
     buffer: Vec<u8>,
+    /// An element so far is in none of the [`LIVE_NAMESPACES`].
+    has_dead_property: bool,
 }
 
 /// Lists each collection with `Depth: 1`, because servers refuse `infinity`.
@@ -38,7 +50,7 @@ pub(crate) async fn list(client: &Client, within: &StorePath, spool: &mut Spool)
     spool.push(&top).await?;
     while let Some(collection) = spool.next_container(StorePath::has_final_slash).await? {
         // A client may have deleted the collection meanwhile.
-        let Some(mut members) = Multistatus::ask(client, &collection, "1").await? else { continue };
+        let Some(mut members) = Multistatus::ask(client, &collection, "1", ASK_KIND).await? else { continue };
         while let Some(member) = members.next().await? {
             if !member.is_within(&collection) {
                 return Err(StoreError::Listing(format!("it names {member} as a member of {collection}")));
@@ -55,7 +67,7 @@ pub(crate) async fn list(client: &Client, within: &StorePath, spool: &mut Spool)
 pub(crate) async fn hides_dot_names(client: &Client) -> Result<bool, StoreError> {
     let marker = marker_path();
     let collection = marker.collections().next().expect("the marker is in a collection");
-    let members = Multistatus::ask(client, &collection, "1").await?;
+    let members = Multistatus::ask(client, &collection, "1", ASK_KIND).await?;
     let mut members = members.ok_or_else(|| StoreError::of_listing("it has no marker"))?;
     while let Some(member) = members.next().await? {
         if member == marker {
@@ -67,9 +79,23 @@ pub(crate) async fn hides_dot_names(client: &Client) -> Result<bool, StoreError>
 
 /// A collection is no value, although some servers respond to its `GET` with a page.
 pub(crate) async fn read(client: &Client, path: &StorePath) -> Result<Option<Value>, StoreError> {
+    match examine(client, path, ASK_ALL).await? {
+        Some(found) if found.path != *path => Ok(None),
+        Some(found) if found.has_dead_property => Err(StoreError::Uncopyable(path.clone(), "properties")),
+        Some(_) => get(client, path).await,
+        None => Ok(None),
+    }
+}
+
+/// Like [`read`], whatever properties the path has.
+pub(crate) async fn fetch(client: &Client, path: &StorePath) -> Result<Option<Value>, StoreError> {
     if find(client, path).await?.as_ref() != Some(path) {
         return Ok(None);
     }
+    get(client, path).await
+}
+
+async fn get(client: &Client, path: &StorePath) -> Result<Option<Value>, StoreError> {
     if path.has_final_slash() {
         return Ok(Some(Value::of_bytes("")));
     }
@@ -101,9 +127,9 @@ pub(crate) async fn delete(client: &Client, path: &StorePath, directory: &Path) 
         return Ok(());
     }
     if path.has_final_slash() {
-        let mut spool = Spool::new(directory)?;
+        let mut spool = Spool::new(directory);
         list(client, path, &mut spool).await?;
-        let mut members = spool.finish().await?;
+        let mut members = spool.finish();
         while let Some(member) = members.next().await? {
             if !member.has_final_slash() {
                 return Err(StoreError::NotEmpty(path.clone()));
@@ -132,10 +158,18 @@ pub(crate) async fn create_collections(client: &Client, path: &StorePath) -> Res
 
 /// What the store has under this name: its path ends with `/` exactly if it is a collection.
 pub(crate) async fn find(client: &Client, path: &StorePath) -> Result<Option<StorePath>, StoreError> {
-    let resources = match Multistatus::ask(client, path, "0").await {
+    Ok(examine(client, path, ASK_KIND).await?.map(|found| found.path))
+}
+
+async fn examine(
+    client: &Client,
+    path: &StorePath,
+    question: &'static str,
+) -> Result<Option<Resource>, StoreError> {
+    let resources = match Multistatus::ask(client, path, "0", question).await {
         // A server may redirect to a collection's name with its final `/` (RFC 4918 §5.2), as Apache does.
         Err(StoreError::Status { status, .. }) if status.is_redirection() && !path.has_final_slash() => {
-            Multistatus::ask(client, &path.with_final_slash(), "0").await?
+            Multistatus::ask(client, &path.with_final_slash(), "0", question).await?
         }
         result => result?,
     };
@@ -143,22 +177,30 @@ pub(crate) async fn find(client: &Client, path: &StorePath) -> Result<Option<Sto
     let found = resources.next().await?;
     while resources.next().await?.is_some() {}
     match found {
-        Some(found) if found.with_final_slash() == path.with_final_slash() => Ok(Some(found)),
+        Some(found) if found.with_final_slash() == path.with_final_slash() => {
+            Ok(Some(Resource { path: found, has_dead_property: resources.has_dead_property }))
+        }
         _ => Err(StoreError::Listing(format!("its response about {path} names {found:?}"))),
     }
 }
 
 impl Multistatus {
     /// `None` if the store has no such path.
-    async fn ask(client: &Client, path: &StorePath, depth: &'static str) -> Result<Option<Self>, StoreError> {
+    async fn ask(
+        client: &Client,
+        path: &StorePath,
+        depth: &'static str,
+        question: &'static str,
+    ) -> Result<Option<Self>, StoreError> {
         let mut head = Head::new(method("PROPFIND"), path);
         head.headers.insert("depth", HeaderValue::from_static(depth));
         head.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
-        let Some(response) = client.send(head, QUESTION).await?.found().await? else { return Ok(None) };
+        let Some(response) = client.send(head, question).await?.found().await? else { return Ok(None) };
         if response.status != StatusCode::MULTI_STATUS {
             return Err(response.into_error());
         }
-        Ok(Some(Self { reader: Reader::from_reader(StreamReader::new(response.body)), buffer: Vec::new() }))
+        let reader = NsReader::from_reader(StreamReader::new(response.body));
+        Ok(Some(Self { reader, buffer: Vec::new(), has_dead_property: false }))
     }
 
     /// The path of the next `response`. A document without its end is an error, because it may lack members.
@@ -168,7 +210,12 @@ impl Multistatus {
         let mut is_collection = false;
         loop {
             self.buffer.clear();
-            match self.reader.read_event_into_async(&mut self.buffer).await.map_err(StoreError::of_listing)? {
+            let event = self.reader.read_resolved_event_into_async(&mut self.buffer).await;
+            let (namespace, event) = event.map_err(StoreError::of_listing)?;
+            if matches!(event, Event::Start(_) | Event::Empty(_)) {
+                self.has_dead_property |= !matches!(namespace, ResolveResult::Bound(Namespace(name)) if LIVE_NAMESPACES.contains(&name));
+            }
+            match event {
                 Event::Start(tag) | Event::Empty(tag) => match tag.local_name().into_inner() {
                     // Some servers put a second `href` into a `response`, for a lock's root.
                     "href" => is_in_href = href.is_empty(),

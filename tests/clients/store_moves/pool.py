@@ -51,7 +51,7 @@ class Pool:
             self.start_companion(store, seed, "--founders", ",".join(self.stores))
         for store in founders:
             self.wait_for_announcement(store.name)
-        proxies = [self.start_proxy(f"proxy-{number + 1}", founders[0].route) for number in range(proxy_count)]
+        proxies = [self.start_proxy(f"proxy-{number + 1}", founders[0].routes) for number in range(proxy_count)]
         self.urls: list[str] = [proxy["url"] for proxy in proxies]
         self.admins: list[str] = [proxy["admin"] for proxy in proxies]
         self.settle()
@@ -141,12 +141,12 @@ class Pool:
         ]
         self.example.start(f"{store.name}-companion", *self.commands[store.name])
 
-    def start_proxy(self, name: str, route: dict[str, object]) -> Any:
+    def start_proxy(self, name: str, routes: list[dict[str, object]]) -> Any:
         settings: dict[str, object] = {
             "listen": {"data": ANY_PORT, "admin": ANY_PORT},
             "router": {"id": name},
             "pools": {"blobs": {"gossip": {"seeds": self.seeds}}},
-            "routes": [route | {"pool": "blobs"}],
+            "routes": [route | {"pool": "blobs"} for route in routes],
         }
         directory = self.example.directory / name
         directory.mkdir()

@@ -21,8 +21,8 @@ SECRET_KEY = "secret-of-a-test"
 
 
 class Store(ABC):
-    # The proxy's route, whose key is the companions' key.
-    route: dict[str, object] = {"match": {"path": "/{name...}"}, "key": {"path": "name"}}
+    # The proxy's routes, whose key is the companions' key.
+    routes: list[dict[str, object]] = [{"match": {"path": "/{name...}"}, "key": {"path": "name"}}]
 
     def __init__(self, example: Example, name: str) -> None:
         self.example = example
@@ -84,17 +84,43 @@ class OwnStore(Store):
         return [line.removeprefix("./") for line in output_of(*self.PROGRAM, "list", str(self.data)).splitlines()]
 
 
-class SeaweedFs(Store):
+class S3Store(Store):
     """Refuses each request without a valid signature."""
 
-    route = {"match": {"path": "/{bucket}/**"}, "key": {"path": "bucket"}}
+    routes = [
+        {"match": {"path": "/"}, "key": {"target": True}},
+        {"match": {"path": "/{bucket}/**"}, "key": {"path": "bucket"}},
+    ]
 
+    def companion_options(self) -> list[str]:
+        credentials = self.directory / "credentials"
+        credentials.write_text(f"{ACCESS_KEY}:{SECRET_KEY}\n")
+        return ["--store", "s3", "--credentials", str(credentials)]
+
+    def all_paths(self) -> list[str]:
+        options = ["--recursive", "--files-only", "--fast-list", "--format", "p"]
+        return rclone("lsf", *options, s3_remote(self.address)).splitlines()
+
+
+class Minio(S3Store):
+    def start(self) -> None:
+        self.example.start(
+            self.name,
+            *[program("minio"), "server", str(self.data), "--address", self.address],
+            *["--certs-dir", str(self.directory / "certificates")],
+            MINIO_ROOT_USER=ACCESS_KEY,
+            MINIO_ROOT_PASSWORD=SECRET_KEY,
+            MINIO_BROWSER="off",
+            MINIO_UPDATE="off",
+        )
+
+
+class SeaweedFs(S3Store):
     def start(self) -> None:
         credentials = [{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}]
         identities = self.directory / "s3.json"
         identity = {"name": ACCESS_KEY, "actions": ["Admin"], "credentials": credentials}
         identities.write_text(json.dumps({"identities": [identity]}))
-        (self.directory / "credentials").write_text(f"{ACCESS_KEY}:{SECRET_KEY}\n")
         others = ["master.port", "volume.port", "filer.port"]
         others += ["master.port.grpc", "volume.port.grpc", "filer.port.grpc", "s3.port.grpc"]
         self.example.start(
@@ -114,13 +140,6 @@ class SeaweedFs(Store):
             remote = s3_remote(self.address) + bucket
             rclone("copy", "--retries", "10", str(self.directory / "s3.json"), remote)
             rclone("purge", remote)
-
-    def companion_options(self) -> list[str]:
-        return ["--store", "s3", "--credentials", str(self.directory / "credentials")]
-
-    def all_paths(self) -> list[str]:
-        options = ["--recursive", "--files-only", "--fast-list", "--format", "p"]
-        return rclone("lsf", *options, s3_remote(self.address)).splitlines()
 
 
 def start_nginx(example: Example, name: str, directory: Path, configuration: str) -> None:

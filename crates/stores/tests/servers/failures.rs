@@ -179,6 +179,65 @@ async fn s3_listing_fails_if_the_credentials_lack_rights_to_some_buckets() {
 }
 
 #[tokio::test]
+async fn webdav_read_fails_for_a_property_that_a_client_has_set() {
+    for (property, is_copyable) in [
+        ("<getetag>1</getetag><supportedlock><lockentry/></supportedlock>", true),
+        ("<a:executable xmlns:a='http://apache.org/dav/props/'>F</a:executable>", true),
+        ("<z:author xmlns:z='urn:example'>A</z:author>", false),
+        ("<starred xmlns=''/>", false),
+    ] {
+        let respond = move |head: &str| {
+            let resource = member("/a", "").replace("</prop>", &format!("{property}</prop>"));
+            match head.starts_with("PROPFIND") {
+                true => response(207, "", &format!("<multistatus xmlns='DAV:'>{resource}</multistatus>")),
+                false => response(200, "", "v"),
+            }
+        };
+        let result = scripted(StoreKind::WebDav, respond).await.read(&path("/a")).await;
+        let expected =
+            if is_copyable { None } else { Some("no copy can carry the properties of /a".to_owned()) };
+        assert_eq!(result.err().map(|error| error.to_string()), expected, "{property}");
+    }
+}
+
+#[tokio::test]
+async fn s3_read_fails_for_a_grant_to_anyone_but_the_owners() {
+    for (grantee, is_copyable) in [
+        ("<ID>writer</ID><DisplayName>W</DisplayName>", true),
+        ("<ID>bucket-owner</ID>", true),
+        ("<ID>guest</ID>", false),
+        ("<URI>http://acs.amazonaws.com/groups/global/AllUsers</URI>", false),
+    ] {
+        let respond = move |head: &str| {
+            let owner = if head.starts_with("GET /files/a?") { "writer" } else { "bucket-owner" };
+            let grants =
+                format!("<AccessControlList><Grant><Grantee>{grantee}</Grantee></Grant></AccessControlList>");
+            let acl =
+                format!("<AccessControlPolicy><Owner><ID>{owner}</ID></Owner>{grants}</AccessControlPolicy>");
+            response(200, "", if head.contains("acl=") { &acl } else { "v" })
+        };
+        let result = scripted(s3_kind("secret"), respond).await.read(&path("/files/a")).await;
+        let expected =
+            if is_copyable { None } else { Some("no copy can carry the ACL of /files/a".to_owned()) };
+        assert_eq!(result.err().map(|error| error.to_string()), expected, "{grantee}");
+    }
+}
+
+#[tokio::test]
+async fn s3_copy_has_the_checksum_of_a_whole_object_and_not_that_of_its_parts() {
+    for (checksum, is_kept) in [("a2R7hA==", true), ("a2R7hA==-3", false)] {
+        let respond = move |head: &str| match head.starts_with("PUT") {
+            true if head.contains("x-amz-checksum-crc32") == is_kept => response(200, "", ""),
+            true => response(400, "", ""),
+            false => response(200, &format!("etag: e\r\nx-amz-checksum-crc32: {checksum}\r\n"), "v"),
+        };
+        let store = scripted(s3_kind("secret"), respond).await;
+        let value = store.read(&path("/files/a")).await.unwrap().unwrap();
+        store.write(&path("/files/b"), value).await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn command_must_succeed_and_print_the_marker() {
     let marker = "echo ringway-marker/.id";
     let store = with_command(&format!("{marker}; printf './d/a\\n\\nd/\\n/d/b c\\nd/last'"));

@@ -201,12 +201,23 @@ async fn name_of_an_object_is_no_folder_and_that_of_a_folder_no_object() {
         for folder in ["/files/dir", "/files/dir/", "/files/emptied"].map(path) {
             assert!(store.read(&folder).await.unwrap().is_none(), "{folder}");
         }
-        for name in ["a b/logs/2027/a", "a b/logs/", "a b", "dir"] {
-            assert!(store.is_nested(&path(&format!("/files/{name}"))).await.unwrap(), "{name}");
+        let outer_of = async |name| store.outer_object(&path(&format!("/files/{name}"))).await.unwrap();
+        for (name, outer) in
+            [("a b/logs/2027/a", "a b/logs"), ("a b/logs/", "a b/logs"), ("a b", "a b"), ("dir", "dir")]
+        {
+            assert_eq!(outer_of(name).await, Some(path(&format!("/files/{outer}"))), "{name}");
         }
         for name in ["", "a b/logs", "a b/log", "dir/y", "dir/", "emptied/y", "new/a/b"] {
-            assert!(!store.is_nested(&path(&format!("/files/{name}"))).await.unwrap(), "{name}");
+            assert_eq!(outer_of(name).await, None, "{name}");
         }
+        let outer = path("/files/a b/logs");
+        store.write_marker("own").await.unwrap();
+        store.note_outer_object(&outer).await.unwrap();
+        assert!(
+            matches!(store.read(&path("/files")).await, Err(StoreError::Nested(named)) if named == outer)
+        );
+        store.delete(&outer).await.unwrap();
+        assert!(store.read(&path("/files")).await.unwrap().is_some());
     }
 }
 
