@@ -1,6 +1,7 @@
 //! The IO of the mover's tasks, apart from listings.
 
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -8,14 +9,15 @@ use base64::prelude::BASE64_STANDARD;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use http::HeaderValue;
-use ringway_store_moves::{CopyHeader, Path, Problem, Request, Response, TaskResult};
+use ringway_store_moves::{Access, Admission, CopyHeader, Path, Problem, Request, Response, TaskResult};
 use ringway_stores::{EVICTED_DIRECTORY, Fingerprint, StoreError, StorePath, Value};
 use ringway_topology::{Partition, StoreId};
 use tokio::time::timeout;
 
 use crate::identity::Marker;
 use crate::inbox::{MESSAGE, TOKEN, token_text};
-use crate::shared::Shared;
+use crate::object_names::nests_with;
+use crate::shared::{OpenRequest, Shared};
 use crate::wire::{self, Claims, Message, Reply};
 
 /// Longest wait of a client's request for the replies of other companions.
@@ -68,14 +70,20 @@ pub(crate) async fn has_any_collection(shared: &Shared, path: &StorePath) -> Res
 }
 
 pub(crate) async fn copy(
-    shared: &Shared,
+    shared: &Arc<Shared>,
     target: StoreId,
     header: CopyHeader,
     path: Path,
 ) -> Result<TaskResult, Problem> {
     let store_path = StorePath::new(&path);
     let at_source = |error| failed(format!("a read at {} has failed: {error}", shared.options.name));
-    let mut value = shared.store.read(&store_path).await.map_err(at_source)?;
+    let mut value = match shared.store.read(&store_path).await {
+        Err(StoreError::Revealed(outer)) => {
+            list_again(shared, header.partition, path, &outer).await.map_err(at_source)?;
+            return Err(Problem::Busy);
+        }
+        read => read.map_err(at_source)?,
+    };
     let bytes = value.as_ref().map(|value| value.length);
     let metadata = value.as_mut().map(|value| std::mem::take(&mut value.headers));
     match send(shared, target, &Message::Copy { header, path, metadata }, value).await? {
@@ -86,6 +94,28 @@ pub(crate) async fn copy(
         (Reply::Response(Response::Done), _) if bytes.is_none() => Ok(TaskResult::Copied { bytes }),
         (other, _) => Err(unexpected(&other)),
     }
+}
+
+/// Forgets an outer object within a write of its whole bucket, so that the move lists that bucket again.
+async fn list_again(
+    shared: &Arc<Shared>,
+    partition: Partition,
+    bucket: Path,
+    outer: &StorePath,
+) -> Result<(), StoreError> {
+    let below = [outer.as_bytes(), b"/"].concat();
+    let admission = shared.change(|state, now| {
+        // An upload of the outer object is noted at its beginning.
+        if state.mover.open_accesses(partition).any(|open| nests_with(open, &below)) {
+            return Admission::Wait;
+        }
+        state.mover.admit(now, partition, Access::WriteKey(bucket))
+    });
+    let Admission::Serve(id) = admission else { return Ok(()) };
+    let mut write = OpenRequest::new(Arc::clone(shared), id);
+    shared.store.forget_outer_object(outer).await?;
+    write.settle();
+    Ok(())
 }
 
 /// Deletes a path of a [selection](crate::listings::select). The container of its key comes last, and takes the collections

@@ -46,6 +46,9 @@ pub enum StoreError {
     /// Objects were written below the name of this one.
     #[error("the store lists no object below the object {0}, so no copy can carry it; rename {0}")]
     Nested(StorePath),
+    /// Such an object is gone, so an earlier listing of its bucket lacks the objects below it.
+    #[error("the objects below {0} must be listed again")]
+    Revealed(StorePath),
     /// A collection or bucket stays, because its deletion would take values with it.
     #[error("{0} is not deleted, because it is not empty")]
     NotEmpty(StorePath),

@@ -101,13 +101,22 @@ impl Store {
         }
     }
 
-    /// Lets each read of an [outer object](Self::outer_object)'s bucket fail while that object exists.
+    /// Lets each read of an [outer object](Self::outer_object)'s bucket fail, until that object is forgotten.
     ///
     /// # Errors
     /// The store may lack the note.
     pub async fn note_outer_object(&self, outer: &StorePath) -> Result<(), StoreError> {
         let StoreKind::S3(options) = &self.options.kind else { return Ok(()) };
         self.s3(options).note_outer_object(outer).await
+    }
+
+    /// Removes the note of an outer object, after [`StoreError::Revealed`].
+    ///
+    /// # Errors
+    /// The store may still have the note.
+    pub async fn forget_outer_object(&self, outer: &StorePath) -> Result<(), StoreError> {
+        let StoreKind::S3(options) = &self.options.kind else { return Ok(()) };
+        self.s3(options).forget_outer_object(outer).await
     }
 
     /// Copies a value to the same path below [`EVICTED_DIRECTORY`], where clients and moves do not find it.

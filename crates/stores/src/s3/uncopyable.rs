@@ -5,7 +5,7 @@ use http::{HeaderMap, Method, StatusCode};
 use serde::Deserialize;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{S3, bucket_of, is_bucket, next_token, parse};
+use super::{S3, bucket_of, is_bucket, parse};
 use crate::client::Response;
 use crate::error::StoreError;
 use crate::path::StorePath;
@@ -85,11 +85,13 @@ impl S3<'_> {
         Ok(below.is_some_and(|page| !page.is_last_and_empty()).then(|| object.clone()))
     }
 
-    /// A note is an object in the marker's bucket. Its name is a hash, because servers limit the length of a name.
     pub(crate) async fn note_outer_object(&self, outer: &StorePath) -> Result<(), StoreError> {
-        let note = format!("{}{:032x}", notes_of(&bucket_of(outer)), xxh3_128(outer.as_bytes()));
-        let head = self.signed(Method::PUT, &StorePath::from_encoded(&note), &[], &HeaderMap::new())?;
+        let head = self.signed(Method::PUT, &note_of(outer), &[], &HeaderMap::new())?;
         self.client.send(head, outer.as_bytes().to_vec()).await?.expect_success().await
+    }
+
+    pub(crate) async fn forget_outer_object(&self, outer: &StorePath) -> Result<(), StoreError> {
+        self.send(Method::DELETE, &note_of(outer), &[]).await?.expect_deletion().await
     }
 
     pub(super) async fn check_bucket(&self, bucket: &StorePath) -> Result<(), StoreError> {
@@ -121,25 +123,17 @@ impl S3<'_> {
         Err(StoreError::Uncopyable(path.clone(), "ACL"))
     }
 
-    /// A note counts while its object exists.
     async fn check_notes(&self, bucket: &StorePath) -> Result<(), StoreError> {
         let folder = notes_of(bucket);
-        let mut token = None;
-        while let Some(page) = self.page(&folder, token.as_deref(), "1000").await? {
-            for note in &page.contents {
-                let note = page.path_of(&bucket_of(&folder), &note.key);
-                let outer =
-                    StorePath::new(&self.send(Method::GET, &note, &[]).await?.success()?.bytes().await?);
-                if outer.is_within(bucket) && self.is_object(&outer).await? {
-                    return Err(StoreError::Nested(outer));
-                }
-            }
-            if !page.is_truncated {
-                break;
-            }
-            token = Some(next_token(token, page.next_continuation_token)?);
-        }
-        Ok(())
+        let Some(page) = self.page(&folder, None, "1").await? else { return Ok(()) };
+        let Some(note) = page.contents.first() else { return Ok(()) };
+        let note = page.path_of(&bucket_of(&folder), &note.key);
+        let outer = StorePath::new(&self.send(Method::GET, &note, &[]).await?.success()?.bytes().await?);
+        Err(if self.is_object(&outer).await? {
+            StoreError::Nested(outer)
+        } else {
+            StoreError::Revealed(outer)
+        })
     }
 
     async fn acl(&self, path: &StorePath) -> Result<Option<Acl>, StoreError> {
@@ -158,6 +152,11 @@ impl S3<'_> {
         }
         response.found().await
     }
+}
+
+/// A note is an object in the marker's bucket. Its name is a hash, because servers limit the length of a name.
+fn note_of(outer: &StorePath) -> StorePath {
+    StorePath::from_encoded(&format!("{}{:032x}", notes_of(&bucket_of(outer)), xxh3_128(outer.as_bytes())))
 }
 
 /// The folder of a bucket's notes.

@@ -217,6 +217,8 @@ async fn name_of_an_object_is_no_folder_and_that_of_a_folder_no_object() {
             matches!(store.read(&path("/files")).await, Err(StoreError::Nested(named)) if named == outer)
         );
         store.delete(&outer).await.unwrap();
+        assert!(matches!(store.read(&path("/files")).await, Err(StoreError::Revealed(_))));
+        store.forget_outer_object(&outer).await.unwrap();
         assert!(store.read(&path("/files")).await.unwrap().is_some());
     }
 }
