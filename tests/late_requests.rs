@@ -10,12 +10,12 @@ use crate::support::{Client, addr_of};
 static BODY: [u8; 32 << 10] = [b'x'; 32 << 10];
 
 /// A backend that reads only when the test does, and a proxy in front of it.
-fn stalled_backend(dir: &tempfile::TempDir, head_timeout: &str) -> (TcpListener, Proxy) {
+fn stalled_backend(dir: &tempfile::TempDir, head_timeout: &str, settings: &str) -> (TcpListener, Proxy) {
     let backend = TcpListener::bind("127.0.0.1:0").expect("a port");
     rustix::net::sockopt::set_socket_recv_buffer_size(&backend, 2_048).expect("a small buffer");
     let text = format!(
         "backends: {{ list: {{ web: '{}' }}, health: {{ check: none }} }}\nroutes: [{{ key: {{ header: x-key }} }}]\n\
-         upstream: {{ head_timeout: {head_timeout}, total_timeout: 3m, retries: 0 }}\n",
+         upstream: {{ head_timeout: {head_timeout}, total_timeout: 3m, retries: 0 }}\n{settings}",
         backend.local_addr().expect("an address")
     );
     (backend, with_file(dir.path(), &text))
@@ -32,7 +32,7 @@ fn assert_request_breaks_off(mut connection: TcpStream) {
 #[test]
 fn rest_of_a_timed_out_write_never_reaches_the_backend() {
     let dir = tempfile::tempdir().unwrap();
-    let (backend, proxy) = stalled_backend(&dir, "1s");
+    let (backend, proxy) = stalled_backend(&dir, "1s", "");
     assert_eq!(Client::new().send("POST", &proxy.url, &[("x-key", "a")], &BODY).status, 504);
     assert_request_breaks_off(backend.accept().unwrap().0);
 }
@@ -40,7 +40,7 @@ fn rest_of_a_timed_out_write_never_reaches_the_backend() {
 #[test]
 fn rest_of_a_write_never_reaches_the_backend_after_the_proxy_was_killed() {
     let dir = tempfile::tempdir().unwrap();
-    let (backend, mut proxy) = stalled_backend(&dir, "3m");
+    let (backend, mut proxy) = stalled_backend(&dir, "3m", "");
     let head = format!("POST / HTTP/1.1\r\nhost: a\r\nx-key: a\r\ncontent-length: {}\r\n\r\n", BODY.len());
     let mut client = TcpStream::connect(addr_of(&proxy.url)).unwrap();
     client.write_all(&[head.as_bytes(), &BODY].concat()).unwrap();
@@ -53,7 +53,7 @@ fn rest_of_a_write_never_reaches_the_backend_after_the_proxy_was_killed() {
 #[test]
 fn connection_whose_request_has_a_response_is_closed_in_order() {
     let dir = tempfile::tempdir().unwrap();
-    let (backend, proxy) = stalled_backend(&dir, "3m");
+    let (backend, proxy) = stalled_backend(&dir, "3m", "");
     std::thread::scope(|scope| {
         let response = scope.spawn(|| Client::new().send("GET", &proxy.url, &[("x-key", "a")], b""));
         let (mut connection, _) = backend.accept().unwrap();
@@ -67,7 +67,7 @@ fn connection_whose_request_has_a_response_is_closed_in_order() {
 #[test]
 fn write_is_not_resent_after_its_client_has_closed_its_sending_side() {
     let dir = tempfile::tempdir().unwrap();
-    let (backend, proxy) = stalled_backend(&dir, "3m");
+    let (backend, proxy) = stalled_backend(&dir, "3m", "edge: { abort_on_close: false }");
     for body in
         ["\r\n", "content-length: 1\r\n\r\nv", "transfer-encoding: chunked\r\n\r\n1\r\nv\r\n0\r\n\r\n"]
     {

@@ -286,6 +286,7 @@ fn data_plane() -> Result<()> {
         "seeds_keep_every_invariant",
         one_copy,
         differential,
+        "differential::upload_that_a_limit_or_a_layer_cuts_is_complete_at_no_backend",
         "--nocapture",
         "--test-threads",
         "1",

@@ -117,7 +117,7 @@ impl Default for EdgeOptions {
             proxy_protocol: Vec::new(),
             health_path: None,
             readiness: None,
-            abort_on_close: false,
+            abort_on_close: true,
             http1: former_names::Http1Path::default(),
             header_timeout: Duration::from_secs(10),
             idle_timeout: Duration::from_secs(75),

@@ -197,6 +197,7 @@ pub(super) async fn serve_stream(
 ) -> (ConnectionEnd, Duration) {
     let hour = Duration::from_secs(3_600);
     let options = EdgeOptions {
+        abort_on_close: false,
         idle_timeout: hour,
         header_timeout: hour,
         body_idle_timeout: hour,

@@ -32,6 +32,8 @@ const CHUNK_OVERHEAD_BYTES: usize = 20;
 /// One request while it is sent.
 ///
 /// Small frames that are available at once are collected behind the head and sent with it.
+///
+/// *Invariant*: the last byte of a request is sent only after its body has ended without an error.
 #[derive(Debug)]
 pub(super) struct UpstreamUpload {
     body: AttemptBody,
@@ -112,7 +114,7 @@ impl UpstreamUpload {
         // Checked first, as most requests have no body.
         let stage = match &body {
             body if body.is_end_stream() => UploadStage::Flushing,
-            body if body.awaits_continue() => UploadStage::AwaitsContinue,
+            body if body.awaits_continue() && !is_at_length(&framing) => UploadStage::AwaitsContinue,
             _ => UploadStage::Flowing,
         };
         let frame = Bytes::new();
@@ -214,6 +216,9 @@ impl UpstreamUpload {
                         self.stage = UploadStage::BodyFailed;
                         continue;
                     }
+                    if self.stage == UploadStage::Flowing && is_at_length(&self.framing) {
+                        return Poll::Pending;
+                    }
                 }
                 UploadStage::AwaitsContinue | UploadStage::Flushing => {}
             }
@@ -302,18 +307,18 @@ impl UpstreamUpload {
         cx: &mut Context<'_>,
         for_splice: Option<&ConnectionLease>,
     ) -> Result<(), UploadError> {
-        while self.frame.is_empty() && self.spliced.is_empty() && self.out.len() < COLLECTED_BYTES_MAX {
+        while self.has_room() || is_at_length(&self.framing) {
             if self.body.is_end_stream() {
                 return self.end(None);
             }
             // A dead connection shows itself after the first write. Until then, the request must allow a retry.
-            if let (true, Some(connection), BodyFraming::Length(left)) =
+            if let (true, Some(connection), BodyFraming::Length(left @ 1..)) =
                 (self.has_sent_bytes, for_splice, &mut self.framing)
                 && let Some(spliced) = self.body.splice(cx, || connection.is_silent())
             {
                 *left = left.checked_sub(spliced.len()).ok_or(UploadError::Body)?;
                 self.spliced = spliced;
-                break;
+                continue;
             }
             match Pin::new(&mut self.body).poll_frame(cx) {
                 Poll::Pending => return Ok(()),
@@ -326,6 +331,10 @@ impl UpstreamUpload {
             }
         }
         Ok(())
+    }
+
+    fn has_room(&self) -> bool {
+        self.frame.is_empty() && self.spliced.is_empty() && self.out.len() < COLLECTED_BYTES_MAX
     }
 
     fn put(&mut self, data: Bytes) -> Result<(), UploadError> {
@@ -369,6 +378,11 @@ impl UpstreamUpload {
             }
         }
     }
+}
+
+/// Whether the collected bytes would complete the request. Its body may still fail, or be longer than it has said.
+fn is_at_length(framing: &BodyFraming) -> bool {
+    matches!(framing, BodyFraming::Length(0))
 }
 
 #[cfg(test)]

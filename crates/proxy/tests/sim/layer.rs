@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body::{Frame, SizeHint};
+use http_body_util::Limited;
 use ringway_proxy::layer::{Body, BoxError, LayerFactory, Next};
 use tower::layer::layer_fn;
 use tower::{ServiceExt as _, service_fn};
@@ -25,12 +26,22 @@ pub(crate) struct Layer {
     pub(crate) drops_extensions: bool,
     /// The time that the layer keeps each request.
     pub(crate) delay: Millis,
+    pub(crate) failure: Option<UploadFailure>,
+}
+
+/// How the layer's wrapper of an upload fails.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum UploadFailure {
+    /// `Limited` with this size, which it reports as the exact size of a longer body.
+    Limit(usize),
+    /// An error in place of the end, as after a wrong checksum.
+    AtEnd,
 }
 
 impl Layer {
     /// The seed's plan uses its remainders by 3, 4, 5 and 7.
     pub(crate) fn of_seed(seed: u64) -> Self {
-        Self { hides_size: seed % 11 < 6, drops_extensions: seed % 13 < 3, delay: 0 }
+        Self { hides_size: seed % 11 < 6, drops_extensions: seed % 13 < 3, delay: 0, failure: None }
     }
 
     pub(crate) fn factory(self) -> LayerFactory {
@@ -40,7 +51,11 @@ impl Layer {
     }
 
     async fn respond(self, request: Request<Body>, next: Next) -> Result<Response<Wrapper>, Infallible> {
-        let mut request = request.map(|body| self.wrap(body));
+        let mut request = request.map(|body| match self.failure {
+            Some(UploadFailure::Limit(bytes)) => Body::new(Limited::new(self.wrap(body), bytes)),
+            Some(UploadFailure::AtEnd) => Body::new(Wrapper { fails_at_end: true, ..self.wrap(body) }),
+            None => Body::new(self.wrap(body)),
+        });
         if self.drops_extensions {
             request.extensions_mut().clear();
         }
@@ -49,7 +64,7 @@ impl Layer {
     }
 
     fn wrap(self, body: Body) -> Wrapper {
-        Wrapper { body, rest: Bytes::new(), hides_size: self.hides_size }
+        Wrapper { body, rest: Bytes::new(), hides_size: self.hides_size, fails_at_end: false }
     }
 }
 
@@ -58,6 +73,7 @@ struct Wrapper {
     body: Body,
     rest: Bytes,
     hides_size: bool,
+    fails_at_end: bool,
 }
 
 impl http_body::Body for Wrapper {
@@ -82,13 +98,14 @@ impl http_body::Body for Wrapper {
             }
             // The proxy must not depend on the type of an error.
             Some(Err(error)) => *error = error.to_string().into(),
+            None if self.fails_at_end => frame = Some(Err("the checksum is wrong".into())),
             None => {}
         }
         Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {
-        !self.hides_size && self.rest.is_empty() && self.body.is_end_stream()
+        !self.hides_size && !self.fails_at_end && self.rest.is_empty() && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {

@@ -281,6 +281,9 @@ fn routing_options(
         keeps_streams: setup.keeps_streams,
         idle_timeout: setup.route_idle_timeout.map(Duration::from_millis),
         spread: setup.spreads.then(SpreadOptions::default),
+        front_door: setup
+            .body_max
+            .map(|max| ringway_proxy::FrontDoor { body_bytes_max: Some(max as u64), ..Default::default() }),
         ..RoutePolicy::default()
     };
     match setup.routing {

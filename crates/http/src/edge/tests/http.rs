@@ -56,7 +56,7 @@ async fn http1_request_body_is_read_with_content_length_or_in_chunks() {
 
 #[tokio::test]
 async fn half_closed_client_gets_its_response() {
-    let bed = Bed::start(|_| {});
+    let bed = Bed::start(|options| options.abort_on_close = false);
     let mut stream = bed.connect().await;
     stream.write_all(b"GET /gate HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
     stream.shutdown().await.unwrap();
@@ -96,7 +96,7 @@ async fn response_announces_connection_close_if_a_large_request_body_is_unread()
 async fn client_that_sends_a_large_body_before_reading_gets_its_response() {
     // More than the socket buffers of both sides hold.
     const BYTES: usize = 32 << 20;
-    let bed = Bed::start(|_| {});
+    let bed = Bed::start(|options| options.abort_on_close = false);
     for head in
         [format!("PUT /a HTTP/1.1\r\nhost: x\r\ncontent-length: {BYTES}\r\n\r\n"), "no HTTP\r\n\r\n".into()]
     {

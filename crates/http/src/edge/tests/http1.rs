@@ -518,7 +518,8 @@ async fn corrupted_pipelined_requests_are_accepted_only_if_hyper_accepts_them() 
 
 async fn serve_own(stream: DuplexStream) -> &'static str {
     let metrics = Arc::<EdgeCounters>::default();
-    serve_in_memory(stream, false, EdgeOptions::default(), metrics, Puppet::new(WorkerId(0))).await
+    let options = EdgeOptions { abort_on_close: false, ..EdgeOptions::default() };
+    serve_in_memory(stream, false, options, metrics, Puppet::new(WorkerId(0))).await
 }
 
 async fn serve_with_hyper(stream: DuplexStream) -> &'static str {

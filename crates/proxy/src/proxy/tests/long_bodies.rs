@@ -350,7 +350,7 @@ fn bytes_for_a_client_that_has_left_reach_no_other_client() {
 
 #[test]
 fn half_closed_client_gets_a_long_response_after_the_bytes_sent_ahead() {
-    let (bench, body) = (Bench::new(|_| {}), noise(1 << 20));
+    let (bench, body) = (Bench::new(|options| options.edge.abort_on_close = false), noise(1 << 20));
     let (client, backend) = bench.get();
     let mut client = client.stop(Break::Close).unwrap();
     client.0.fill_buf().unwrap();

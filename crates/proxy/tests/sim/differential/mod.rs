@@ -51,6 +51,15 @@ fn exchange_through_a_layer_equals_the_direct_one() {
     });
 }
 
+#[test]
+fn upload_that_a_limit_or_a_layer_cuts_is_complete_at_no_backend() {
+    on_all_cores(chosen_seeds(0..150), |seed| {
+        let pair = Pair::with_cut_upload(seed);
+        let outcome = run(pair, Path::Proxied);
+        assert_eq!(outcome.upload, Received::Incomplete, "seed {seed}: {pair:#?}");
+    });
+}
+
 /// `test` is the filter that replays a seed.
 fn compare_pairs(seeds: Range<u64>, test: &str, pair: fn(u64) -> Pair) {
     let failures = Mutex::new(BTreeMap::new());

@@ -8,6 +8,7 @@ use std::time::Duration;
 use ringway_base::Rng;
 use ringway_proxy::QueueOptions;
 
+use crate::layer::{Layer, UploadFailure};
 use crate::plan::{Millis, Protocol, Routing, Setup};
 use crate::seeds::Dice;
 
@@ -172,6 +173,27 @@ impl Pair {
         let mut pair = Self { setup, client, backend, upload, download, mishap };
         if mishap.is_none() && backend.protocol == Protocol::Http1 && dice.percent(10) {
             pair.ignore_upload_without_notice(&mut dice);
+        }
+        pair
+    }
+
+    /// A pair whose upload ends with an error inside the proxy.
+    pub(super) fn with_cut_upload(seed: u64) -> Self {
+        let mut pair = Self::of_seed(seed);
+        let mut dice = Dice(Rng::new(!seed));
+        pair.mishap = None;
+        pair.upload.bytes = dice.pick([10, 1_000, 30_000, 40_000, 100_000, 300_000]);
+        pair.upload.has_length = dice.percent(50);
+        pair.upload.write_rate = dice.pick([None, None, Some(pair.upload.bytes)]);
+        pair.download = Transfer { bytes: 10, ..Transfer::endless() };
+        pair.backend.responds_after_bytes = pair.backend.responds_after_bytes.map(|_| 0);
+        pair.backend.ignores_rest = false;
+        pair.client.burst_bytes = 0;
+        // A limit at the end of a frame lets all bytes before it pass.
+        let limit = dice.pick([0, 5, 500, 16 << 10, 32 << 10, 64 << 10]).min(pair.upload.bytes - 1);
+        match dice.pick([None, Some(UploadFailure::Limit(limit)), Some(UploadFailure::AtEnd)]) {
+            None => pair.setup.body_max = Some(limit),
+            failure => pair.setup.layer = Some(Layer { failure, ..Layer::of_seed(seed) }),
         }
         pair
     }

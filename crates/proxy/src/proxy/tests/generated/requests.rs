@@ -310,7 +310,9 @@ fn proxy_and_node(
     adds_forwarded: bool,
 ) -> (Proxy, watch::Sender<u64>, RecordingNode) {
     let node = RecordingNode::start(protocol);
-    let (proxy, version, _) = proxy_on(node.addr, |options| {
+    let (proxy, version, _) = proxy_with(node.addr, |all| {
+        all.edge.abort_on_close = false;
+        let options = &mut all.routing;
         options.routes[0].matching = crate::options::RouteMatch::default();
         options.routes[0].key = KeySource::Target;
         options.headers.x_forwarded = adds_forwarded;
