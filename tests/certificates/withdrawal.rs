@@ -142,7 +142,7 @@ fn revocation_closes_the_connections_of_that_client_at_every_kind_of_listener() 
 
 #[test]
 #[ignore = "needs OpenSSL and Python"]
-fn expiry_or_a_removed_authority_closes_a_connection_and_status_names_an_outdated_list() {
+fn expiry_or_a_removed_authority_closes_a_connection_and_so_does_an_outdated_list() {
     let site = Site::new();
     let backend = backend();
     site.authority("other");
@@ -151,9 +151,10 @@ fn expiry_or_a_removed_authority_closes_a_connection_and_status_names_an_outdate
         "cat ca.pem other.pem > both.pem
          for name in ca other; do
            openssl ca -config $name.cnf -gencrl -crl_lastupdate 20200101000000Z -crl_nextupdate 20200102000000Z
-         done > old.crl",
+         done > old.crl
+         for name in ca other; do openssl ca -config $name.cnf -gencrl -crldays 30; done > used.crl",
     );
-    let proxy = proxy(&site, &backend, "ca: both.pem, crl: old.crl", "");
+    let proxy = proxy(&site, &backend, "ca: both.pem, crl: used.crl", "");
     let open = |name| KeptConnection::open(&site, port_of(&proxy.url), name, "http");
     let [mut foreign, mut good] = ["foreign", "server"].map(open);
     site.run("cp ca.pem both.pem");
@@ -169,8 +170,13 @@ fn expiry_or_a_removed_authority_closes_a_connection_and_status_names_an_outdate
     });
     assert_eq!(brief.ask("wait"), "closed");
     assert_eq!(good.ask("request"), "served");
-    let members = Client::new().get(&format!("{}/v1/members", proxy.admin)).text();
-    assert!(members.contains("old.crl") && members.contains("is outdated since"), "{members}");
+    site.run("cp old.crl used.crl");
+    proxy.process.signal("HUP");
+    assert_eq!(good.ask("wait"), "closed");
+    eventually("the finding", || {
+        let members = Client::new().get(&format!("{}/v1/members", proxy.admin)).text();
+        (members.contains("used.crl") && members.contains("is outdated since")).then_some(())
+    });
     assert_has(&site.output("$RINGWAY check proxy.yaml"), "is outdated since");
 }
 

@@ -108,6 +108,14 @@ impl ClientAuth {
             algorithms: aws_lc_rs::default_provider().signature_verification_algorithms,
         };
         auth.check_repeated_lists()?;
+        if !auth.lists_in_ca.iter().all(|der| auth.lists.iter().any(|list| list.der == *der)) {
+            let remedy = "name a file with all revocation lists in `crl`; that may be the same file";
+            return Err(unusable(
+                &options.ca,
+                "holds a revocation list, which has no effect in `ca`",
+                remedy,
+            ));
+        }
         Ok(Arc::new(auth))
     }
 
@@ -174,17 +182,6 @@ impl ClientAuth {
     fn notices_at(&self, now: SystemTime) -> Vec<ClientAuthNotice> {
         let mut notices: Vec<_> =
             self.authorities.iter().filter_map(|it| self.judge_authority(it, now)).collect();
-        let is_in_use =
-            |der: &CertificateRevocationListDer<'_>| self.lists.iter().any(|list| list.der == *der);
-        if !self.lists_in_ca.iter().all(is_in_use) {
-            notices.push(ClientAuthNotice {
-                setting: "ca",
-                file: self.options.ca.clone(),
-                problem: "a revocation list has no effect in this file".to_owned(),
-                consequence: "the clients that it revokes are admitted",
-                remedy: "name a file with all revocation lists in `crl`; that may be the same file",
-            });
-        }
         notices.extend(self.judge_lists(now));
         notices
     }
@@ -196,9 +193,8 @@ impl ClientAuth {
             let remedy = "renew it, or take it out if no client needs it";
             (format!("expired on {}", HttpDate::from(until)), REFUSED, remedy)
         } else if now < from {
-            let consequence = "certificates of that time are refused until then";
             let remedy = "check the dates, and the clock of this machine";
-            (format!("is not valid before {}", HttpDate::from(from)), consequence, remedy)
+            (format!("is not valid before {}", HttpDate::from(from)), REFUSED, remedy)
         } else if authority.trusted_until.is_none() {
             ("is revoked".to_owned(), REFUSED, "take it out, and add its successor")
         } else if !authority.may_issue {
@@ -232,7 +228,7 @@ impl ClientAuth {
                         list.issuer_text,
                         HttpDate::from(due)
                     ),
-                    consequence: "clients that were revoked later are admitted",
+                    consequence: "all clients of that authority are refused",
                     remedy: "fetch the current list, and see why it was not renewed",
                 });
             }

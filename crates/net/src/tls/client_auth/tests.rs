@@ -99,8 +99,8 @@ fn expired_or_revoked_link_of_a_chain_refuses_the_client_however_much_of_the_cha
             let is_shown_expired = auth.validity().unwrap().1 < year(2030);
             assert_eq!(is_shown_expired, expired == Some(in_ca.len() as u64), "{case}");
             assert_eq!(auth.verify(&sent, year(2030)).is_ok(), expired.or(revoked).is_none(), "{case}");
-            // An open connection must be verified again when the first link expires.
-            let first_expiry = year(if expired.is_some() { 2020 } else { 4000 });
+            // An open connection must be verified again when the first link expires, or a list is due.
+            let first_expiry = year(if expired.is_some() { 2020 } else { 2040 });
             let expected = revoked.is_none().then_some(first_expiry);
             assert_eq!(auth.verify(&sent, year(2010)).ok(), expected, "{case}");
         }
@@ -178,7 +178,7 @@ fn refusal_names_its_cause() {
 }
 
 #[test]
-fn notices_name_dates_the_ca_flag_and_missing_or_misplaced_lists() {
+fn notices_name_dates_the_ca_flag_and_missing_lists() {
     let [root, intermediate, ..] = &chain(Some(2))[..] else { unreachable!("a chain has four links") };
     let device = issue(params("device", 1, IsCa::ExplicitNoCa), None);
     let both = vec![root.pem(), intermediate.pem()];
@@ -189,7 +189,6 @@ fn notices_name_dates_the_ca_flag_and_missing_or_misplaced_lists() {
         (vec![root.pem()], vec![], 1971, Some(r#"ca: the authority "CN=1" is not valid before"#)),
         (both.clone(), vec![list(root, [2])], 2010, Some(r#"ca: the authority "CN=2" is revoked"#)),
         (vec![device.pem()], vec![], 2010, Some(r#"ca: the authority "CN=device" lacks the CA flag"#)),
-        (with_list.clone(), vec![], 2010, Some("ca: a revocation list has no effect")),
         (with_list.clone(), with_list, 2010, None),
         (both.clone(), vec![list(intermediate, [])], 2010, None),
         (both, vec![list(root, [])], 2010, Some(r#"crl: no revocation list is signed by "CN=2""#)),
@@ -205,6 +204,24 @@ fn notices_name_dates_the_ca_flag_and_missing_or_misplaced_lists() {
         assert_eq!(texts.len(), usize::from(expected.is_some()), "{expected:?}: {texts:?}");
         assert!(texts.iter().zip(expected).all(|(text, start)| text.starts_with(start)), "{texts:?}");
     }
+}
+
+#[test]
+fn outdated_list_or_early_authority_refuses_its_clients_and_a_misplaced_list_the_file() {
+    let authority = root("root");
+    let chain = client(&authority, 7);
+    let auth = load(&[authority.pem()], &[list(&authority, [9])]).unwrap();
+    assert_eq!(auth.verify(&chain, year(2030)), Ok(auth.lists[0].next_update.unwrap()));
+    assert_eq!(auth.verify(&chain, year(2041)), Err(Distrust::OutdatedList("CN=root".to_owned())));
+
+    let mut early = params("early", 1, IsCa::Ca(rcgen::BasicConstraints::Unconstrained));
+    early.not_before = rcgen::date_time_ymd(2035, 1, 1);
+    let early = issue(early, None);
+    let verdict = load(&[early.pem()], &[]).unwrap().verify(&client(&early, 7), year(2030));
+    assert!(matches!(verdict, Err(Distrust::AuthorityNotValidYet(_))), "{verdict:?}");
+
+    let error = load(&[authority.pem(), list(&authority, [7])], &[]).unwrap_err();
+    assert!(error.to_string().contains("has no effect in `ca`"), "{error}");
 }
 
 #[test]

@@ -26,10 +26,14 @@ pub(crate) enum Distrust {
     Revoked,
     #[error("an authority of the certificate expired on {}", HttpDate::from(*.0))]
     AuthorityExpired(SystemTime),
+    #[error("an authority of the certificate is not valid before {}", HttpDate::from(*.0))]
+    AuthorityNotValidYet(SystemTime),
     #[error("an authority of the certificate is revoked")]
     AuthorityRevoked,
     #[error("`crl` has no revocation list of the authority {0:?}")]
     NoList(String),
+    #[error("the revocation list of the authority {0:?} is outdated; put the current one into `crl`")]
+    OutdatedList(String),
     #[error(
         "the certificate is from no authority in `ca`, or the client has sent no intermediate certificate"
     )]
@@ -115,6 +119,9 @@ impl ClientAuth {
         if now > until {
             return Err(Distrust::AuthorityExpired(until));
         }
+        if now < authority.dates.0 {
+            return Err(Distrust::AuthorityNotValidYet(authority.dates.0));
+        }
         let own = path.end_entity().der();
         if !authority.may_issue && authority.der != own {
             return Err(Distrust::IssuerIsNoAuthority);
@@ -131,7 +138,16 @@ impl ClientAuth {
             if self.options.crl.is_some() && !lists.iter().any(|list| list.is_for(&certificate)) {
                 return Err(Distrust::NoList(certificate.issuer().to_string()));
             }
-            until = until.min(x509::dates(&certificate).1);
+            // The list lacks the revocations after this time.
+            let due = lists
+                .iter()
+                .filter(|list| list.is_for(&certificate))
+                .filter_map(|list| list.next_update)
+                .min();
+            if due.is_some_and(|due| now > due) {
+                return Err(Distrust::OutdatedList(certificate.issuer().to_string()));
+            }
+            until = until.min(due.unwrap_or(until)).min(x509::dates(&certificate).1);
             issuer_key = certificate.public_key().raw.to_vec();
         }
         Ok(until)
@@ -162,9 +178,9 @@ impl Distrust {
     fn kind(&self) -> CertificateError {
         match self {
             Self::Expired(_) | Self::AuthorityExpired(_) => CertificateError::Expired,
-            Self::NotValidYet(_) => CertificateError::NotValidYet,
+            Self::NotValidYet(_) | Self::AuthorityNotValidYet(_) => CertificateError::NotValidYet,
             Self::Revoked | Self::AuthorityRevoked => CertificateError::Revoked,
-            Self::NoList(_) => CertificateError::UnknownRevocationStatus,
+            Self::NoList(_) | Self::OutdatedList(_) => CertificateError::UnknownRevocationStatus,
             Self::UnknownAuthority | Self::IssuerIsNoAuthority => CertificateError::UnknownIssuer,
             Self::NotForClients => CertificateError::InvalidPurpose,
             Self::IsAuthority | Self::OldVersion | Self::Other(_) => CertificateError::BadEncoding,
