@@ -168,6 +168,9 @@ impl Secrets {
         }
         for target in targets {
             secrets.texts.extend(target.redis.as_ref().and_then(|session| session.password.clone()));
+            if let Some((_, query)) = target.path(KEY_PLACEHOLDER).split_once('?') {
+                secrets.add(query, false);
+            }
             secrets.has_keys |= target.headers.iter().any(Header::has_key_as_credential);
             for header in target.headers.iter().filter(|header| !PUBLIC.iter().any(|name| header.is(name))) {
                 secrets.add(&header.value.with(KEY_PLACEHOLDER), names_credential(&header.name));

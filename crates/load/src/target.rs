@@ -337,7 +337,11 @@ impl fmt::Display for Target {
         let secure = if self.uses_tls() { "s" } else { "" };
         match &self.redis {
             Some(session) => write!(f, "redis{secure}://{}/{}", self.authority, session.database),
-            None => write!(f, "http{secure}://{}{}", self.authority, self.path(KEY_PLACEHOLDER)),
+            None => match self.path(KEY_PLACEHOLDER).split_once('?') {
+                // A query may have a token or a signature.
+                Some((path, _)) => write!(f, "http{secure}://{}{path}?{HIDDEN}", self.authority),
+                None => write!(f, "http{secure}://{}{}", self.authority, self.path(KEY_PLACEHOLDER)),
+            },
         }
     }
 }
@@ -402,7 +406,7 @@ mod tests {
             let target = target(url);
             assert_eq!((target.authority.as_str(), target.path("a").as_str()), (authority, path));
         }
-        assert_eq!(target("https://host/x/{key}/y?z").to_string(), "https://host:443/x/{key}/y?z");
+        assert_eq!(target("https://host/x/{key}/y?z").to_string(), "https://host:443/x/{key}/y?(hidden)");
         let mistyped = ["http://h/{id}", "http://h/%7Bkey%7D", "http://h/{key}", "http://h/a"];
         assert_eq!(mistyped.map(|url| target(url).has_mistyped_key()), [true, true, false, false]);
         assert!(target("http://{key}.shop/cart").has_key() && !target("http://shop/cart").has_key());
