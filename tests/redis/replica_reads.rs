@@ -85,6 +85,38 @@ fn read_address_serves_reads_from_a_replica_and_takes_no_write() {
 
 #[test]
 #[ignore = "needs Redis"]
+fn client_of_the_read_address_pauses_and_closes_only_clients_of_that_address() {
+    let mut pool = Pool::start(PATIENT);
+    let mut writer = pool.proxy.client();
+    let mut other_reader = RedisClient::connect(pool.proxy.addresses[1]);
+    for (client, closed) in [(&mut writer, "0"), (&mut other_reader, "1")] {
+        let id = client.call("CLIENT ID");
+        assert_eq!(pool.reader.call(&format!("CLIENT KILL ID {id}")), closed);
+    }
+    assert_eq!(other_reader.read(), "closed");
+    assert_eq!(pool.reader.call("CLIENT PAUSE 3600000"), "OK");
+    assert_eq!(writer.call("SET a new"), "OK");
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn address_lists_hold_at_both_addresses_and_close_the_clients_that_a_reload_refuses() {
+    let server = RedisServer::start();
+    let file = |door: &str| config([&server], "read_listen: \"127.0.0.1:0\"", &format!("front_door: {door}"));
+    let proxy = RedisProxy::start(&file("{ allow: [127.0.0.1] }"));
+    let mut clients = [0, 1].map(|port| RedisClient::connect(proxy.addresses[port]));
+    for client in &mut clients {
+        assert_eq!(client.call("PING"), "PONG");
+    }
+    proxy.reload(&file("{ allow: [10.0.0.0/8] }"));
+    for (client, address) in clients.iter_mut().zip(&proxy.addresses) {
+        assert_eq!(client.read(), "closed");
+        assert_has(&RedisClient::connect(*address).read(), "-DENIED");
+    }
+}
+
+#[test]
+#[ignore = "needs Redis"]
 fn primary_serves_in_place_of_a_replica_that_lags_is_frozen_dead_or_not_synchronised() {
     type Fault = fn(&mut RedisServer);
     let faults: [(Fault, &str); 5] = [

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ipnet::IpNet;
 use ringway_backends::BackendAddress;
 use ringway_redis_core::link::WhenDown;
 use ringway_redis_core::{Address, Login, Password, Settings};
@@ -26,8 +27,14 @@ pub struct RedisOptions {
     pub has_tls: bool,
     /// The address that clients connect to, if a balancer or a name stands before the proxy.
     pub advertise: Option<BackendAddress>,
-    /// The passwords of clients, by user. Empty: clients need no password.
+    /// The passwords of clients, by user. Empty: clients send no password.
     pub users: BTreeMap<String, Vec<Password>>,
+    /// Whether other machines are refused while there are no `users`.
+    pub needs_password: bool,
+    /// A client's address must be in one network of each of these lists.
+    pub allow: Vec<Vec<IpNet>>,
+    /// A client in one of these networks is refused.
+    pub deny: Vec<IpNet>,
     /// How the proxy logs in at the servers.
     pub login: Option<Login>,
     /// The files from which passwords have come.
@@ -90,6 +97,9 @@ impl Default for RedisOptions {
             cluster_listen: Vec::new(),
             read_listen: Vec::new(),
             has_tls: false,
+            needs_password: true,
+            allow: Vec::new(),
+            deny: Vec::new(),
             advertise: None,
             users: BTreeMap::new(),
             login: None,
@@ -150,6 +160,20 @@ impl RedisOptions {
         }
     }
 
+    /// The error for a client at this address, if it is refused.
+    pub(crate) fn refusal(&self, client: IpAddr) -> Option<&'static str> {
+        let client = client.to_canonical();
+        let has_client = |networks: &[IpNet]| networks.iter().any(|network| network.contains(&client));
+        if has_client(&self.deny) || !self.allow.iter().all(|list| has_client(list)) {
+            return Some("DENIED ringway: `front_door` does not admit this address");
+        }
+        let is_unprotected = self.needs_password && self.users.is_empty() && !client.is_loopback();
+        is_unprotected.then_some(
+            "DENIED ringway: without `redis.users`, only clients on loopback are served; give the pool a user, or write \
+             `needs_password: false` in its `redis`",
+        )
+    }
+
     /// Checks a client's login in a time that does not tell how much of the password is right.
     pub(crate) fn has_user(&self, user: &str, password: &[u8]) -> bool {
         let passwords = self.users.get(user).into_iter().flatten();
@@ -172,5 +196,26 @@ impl RedisOptions {
             PasswordSetting::Servers => Some(&mut self.login.as_mut()?.password),
             PasswordSetting::Sentinels => Some(&mut self.sentinel_login.as_mut()?.password),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_machines_need_a_password_and_every_client_must_pass_the_lists() {
+        let admitted = |options: &RedisOptions| {
+            ["127.0.0.1", "::1", "::ffff:127.0.0.1", "10.0.0.1", "::ffff:10.0.0.1", "10.0.0.2", "2001:db8::1"]
+                .map(|client| u8::from(options.refusal(client.parse().unwrap()).is_none()))
+        };
+        let mut options = RedisOptions::default();
+        assert_eq!(admitted(&options), [1, 1, 1, 0, 0, 0, 0]);
+        assert_eq!(admitted(&RedisOptions { needs_password: false, ..options.clone() }), [1; 7]);
+        options.users.insert("default".to_owned(), vec![Password("secret".to_owned())]);
+        assert_eq!(admitted(&options), [1; 7]);
+        options.allow = vec![vec!["10.0.0.0/8".parse().unwrap()]];
+        options.deny = vec!["10.0.0.2/32".parse().unwrap()];
+        assert_eq!(admitted(&options), [0, 0, 0, 1, 1, 0, 0]);
     }
 }

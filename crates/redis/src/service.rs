@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use crate::client::registry::Clients;
+use crate::client::registry::PauseScope;
 use crate::counters::PoolCommands;
 use crate::options::{PasswordSetting, RedisOptions};
 use crate::reads::PoolReads;
@@ -201,7 +202,7 @@ impl Shared {
         Usage {
             untracked_server: recent(&self.untracked_server).map(|(name, _)| name),
             failing_replica: recent(&self.failing_replica).filter(has_lease),
-            pause: self.clients.current_pause().map(|pause| pause.has_reads),
+            pause: self.clients.current_pause(PauseScope::Readers).map(|pause| pause.has_reads),
             single_server_commands: first.get().map(|name| (count.load(Ordering::Relaxed), name.clone())),
             keyless_script: self.keyless_script.get().cloned(),
             scripts: Arc::clone(&self.script_uses()),
@@ -272,6 +273,12 @@ impl Service {
     /// its zone.
     pub fn configure(&self, options: RedisOptions) {
         self.shared.change_options(|old| Some(RedisOptions { own_zone: old.own_zone.clone(), ..options }));
+        let options = self.options();
+        for client in self.shared.clients.all() {
+            if options.refusal(client.peer.ip()).is_some() {
+                client.close(ringway_net::counters::ConnectionEnd::Finished);
+            }
+        }
     }
 
     /// Applies the password that a file has now, unless the setting has got another file meanwhile.

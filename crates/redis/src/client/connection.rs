@@ -41,18 +41,21 @@ const GIVE_UP_TIME: Duration = Duration::from_millis(250);
 
 /// Serves a client until it leaves or the worker stops.
 pub(crate) async fn serve(worker: Rc<Worker>, connection: Connection) -> ConnectionEnd {
-    let Connection { mut stream, peer, local, drain, lacks_tls, lacks_certificate } = connection;
-    if lacks_tls || lacks_certificate {
-        let refusal = write::error(match lacks_tls {
-            true => "ERR ringway: this port accepts only TLS; use rediss:// or --tls",
-            false => "ERR ringway: this port requires a client certificate; use --cert and --key",
-        });
-        let _ = stream.write_all(&refusal).await;
-        Box::pin(linger(&mut stream)).await;
-        return ConnectionEnd::Protocol;
+    let Connection { stream, peer, local, drain, lacks_tls, lacks_certificate } = connection;
+    if lacks_tls {
+        return refuse(stream, "ERR ringway: this port accepts only TLS; use rediss:// or --tls").await;
+    }
+    if lacks_certificate {
+        return refuse(stream, "ERR ringway: this port requires a client certificate; use --cert and --key")
+            .await;
+    }
+    // A reload that follows finds the client in the registry. The worker's view may lag behind one that has passed.
+    let client = Rc::new(Client::new(&worker, peer, local));
+    let by_newest_options = worker.shared.options.borrow().refusal(peer.ip());
+    if let Some(error) = by_newest_options.or_else(|| worker.view().options.refusal(peer.ip())) {
+        return refuse(stream, error).await;
     }
     stream.watch_client();
-    let client = Rc::new(Client::new(&worker, peer, local));
     let session = Session::new(worker, Rc::clone(&client));
     let mut connection = ClientConnection {
         login_deadline: (!session.is_logged_in()).then(|| Box::pin(sleep(LOGIN_TIME_MAX))),
@@ -78,6 +81,12 @@ pub(crate) async fn serve(worker: Rc<Worker>, connection: Connection) -> Connect
         Box::pin(linger(&mut connection.stream)).await;
     }
     end
+}
+
+async fn refuse(mut stream: ClientStream, error: &str) -> ConnectionEnd {
+    let _ = stream.write_all(&write::error(error)).await;
+    Box::pin(linger(&mut stream)).await;
+    ConnectionEnd::Protocol
 }
 
 async fn linger(stream: &mut ClientStream) {

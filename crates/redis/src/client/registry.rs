@@ -20,8 +20,8 @@ pub(crate) struct Clients {
     last_id: AtomicU64,
     entries: Mutex<BTreeMap<u64, Arc<ClientEntry>>>,
     bytes: AtomicUsize,
-    pause: Mutex<Option<Pause>>,
-    /// Whether `pause` is set. Each command reads this.
+    pauses: Mutex<BTreeMap<PauseScope, Pause>>,
+    /// Whether `pauses` has one. Each command reads this.
     may_be_paused: AtomicBool,
 }
 
@@ -31,6 +31,21 @@ pub(crate) struct Pause {
     pub(crate) until: Instant,
     /// Reads wait, too.
     pub(crate) has_reads: bool,
+}
+
+/// The clients that a pause holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum PauseScope {
+    All,
+    /// Those of `read_listen`.
+    Readers,
+}
+
+impl Pause {
+    /// As at a server, a pause that is under way gets neither shorter nor milder.
+    fn with(self, other: Self) -> Self {
+        Self { until: self.until.max(other.until), has_reads: self.has_reads || other.has_reads }
+    }
 }
 
 /// How `CLIENT UNBLOCK` ends a wait.
@@ -108,18 +123,15 @@ impl Clients {
         self.entries().get(&id).cloned()
     }
 
-    /// Begins a pause. As at a server, one that is under way gets neither shorter nor milder.
-    pub(crate) fn pause(&self, mut new: Pause) {
-        let mut pause = self.pause.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(old) = pause.filter(|old| old.until > Instant::now()) {
-            new = Pause { until: old.until.max(new.until), has_reads: old.has_reads || new.has_reads };
-        }
-        *pause = Some(new);
+    pub(crate) fn pause(&self, scope: PauseScope, new: Pause) {
+        let mut pauses = self.pauses();
+        pauses.entry(scope).and_modify(|old| *old = old.with(new)).or_insert(new);
         self.may_be_paused.store(true, Ordering::SeqCst);
     }
 
-    pub(crate) fn end_pause(&self) {
-        self.pause.lock().unwrap_or_else(PoisonError::into_inner).take();
+    /// Ends the pauses of this scope, and of a narrower one.
+    pub(crate) fn end_pause(&self, scope: PauseScope) {
+        self.pauses().retain(|own, _| *own < scope);
         self.all().iter().for_each(|client| client.wake());
     }
 
@@ -128,11 +140,17 @@ impl Clients {
         self.may_be_paused.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn current_pause(&self) -> Option<Pause> {
-        let mut pause = self.pause.lock().unwrap_or_else(PoisonError::into_inner);
-        pause.take_if(|pause| pause.until <= Instant::now());
-        self.may_be_paused.store(pause.is_some(), Ordering::SeqCst);
-        *pause
+    /// The pause that holds the clients of this scope.
+    pub(crate) fn current_pause(&self, scope: PauseScope) -> Option<Pause> {
+        self.pauses().range(..=scope).map(|(_, pause)| *pause).reduce(Pause::with)
+    }
+
+    /// The pauses that are under way.
+    fn pauses(&self) -> MutexGuard<'_, BTreeMap<PauseScope, Pause>> {
+        let mut pauses = self.pauses.lock().unwrap_or_else(PoisonError::into_inner);
+        pauses.retain(|_, pause| pause.until > Instant::now());
+        self.may_be_paused.store(!pauses.is_empty(), Ordering::SeqCst);
+        pauses
     }
 
     pub(crate) fn count(&self) -> usize {

@@ -205,7 +205,7 @@ impl Session {
             ("getredir", 2) => return Ok(self.tracking_redirect()),
             ("kill", 3..) => return self.kill(request),
             ("pause", 3 | 4) => return self.pause(request),
-            ("unpause", 2) => self.worker.shared.clients.end_pause(),
+            ("unpause", 2) => self.worker.shared.clients.end_pause(self.pause_scope()),
             ("unblock", 3 | 4) => return self.unblock(request),
             ("setname", 3) => entry.details().name = valid_name(request.word(2))?,
             ("setinfo", 4) if request.has_word(2, "LIB-NAME") => {
@@ -251,7 +251,7 @@ impl Session {
     fn kill_one(&mut self, client: &ClientEntry) -> bool {
         let is_own = client.id == self.client.entry.id;
         self.has_killed_itself |= is_own;
-        is_own || client.close(ConnectionEnd::Finished)
+        is_own || (self.reaches(client) && client.close(ConnectionEnd::Finished))
     }
 
     /// The clients that pass the filters of `CLIENT LIST` or `CLIENT KILL`.

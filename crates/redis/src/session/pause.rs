@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::Session;
 use super::client_commands::{Answer, SYNTAX_ERROR};
-use crate::client::registry::{Pause, Unblock};
+use crate::client::registry::{ClientEntry, Pause, PauseScope, Unblock};
 
 /// Longest pause.
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3_600);
@@ -29,14 +29,24 @@ impl Session {
         if has_reads && request.word_count() > 3 && !request.has_word(3, "ALL") {
             return Err(SYNTAX_ERROR);
         }
-        self.worker.shared.clients.pause(Pause { until, has_reads });
+        self.worker.shared.clients.pause(self.pause_scope(), Pause { until, has_reads });
         Ok(write::OK.to_vec())
+    }
+
+    pub(super) fn pause_scope(&self) -> PauseScope {
+        if self.is_read_only { PauseScope::Readers } else { PauseScope::All }
+    }
+
+    /// Whether this client may close or unblock another one. At `read_listen`, it reaches only the clients of its port.
+    pub(super) fn reaches(&self, other: &ClientEntry) -> bool {
+        !self.is_read_only || other.local.port() == self.client.entry.local.port()
     }
 
     /// Whether a command must wait for the end of a pause. Commands that the proxy answers do not.
     #[cold]
     pub(super) fn waits_for_pause(&mut self, command: &Command) -> bool {
-        let Some(Pause { until, has_reads }) = self.worker.shared.clients.current_pause() else {
+        let Some(Pause { until, has_reads }) = self.worker.shared.clients.current_pause(self.pause_scope())
+        else {
             return false;
         };
         let waits = match command.action {
@@ -64,7 +74,9 @@ impl Session {
             _ => Unblock::Timeout,
         };
         let client = self.worker.shared.clients.find(id as u64);
-        Ok(write::integer(u8::from(client.is_some_and(|client| client.unblock(kind)))))
+        Ok(write::integer(u8::from(
+            client.is_some_and(|client| self.reaches(&client) && client.unblock(kind)),
+        )))
     }
 
     /// Ends the blocking command of a connection that is ending. Returns whether its reply is awaited: the server may have
