@@ -1,5 +1,5 @@
 # docker compose --file examples/prometheus/compose.yaml up
-# Every published port is on loopback: the admin listener has no token here, and Grafana has no login.
+# Every published port is on loopback, because Grafana has no login.
 
 x-ringway: &ringway
   build: { context: ../.., dockerfile: packaging/container/Containerfile }
@@ -25,7 +25,7 @@ services:
       WEB_2: web-2:3000
       WEB_3: web-3:3000
     volumes: ["./proxy.yaml:/etc/ringway/proxy.yaml:ro"]
-    ports: ["127.0.0.1:8080:8080", "127.0.0.1:8081:8081"]
+    ports: ["127.0.0.1:8080:8080"]
     depends_on: [web-1, web-2, web-3]
 
   traffic:

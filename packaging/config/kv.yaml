@@ -8,6 +8,7 @@
 # - listen: an address that the other machines reach, in place of 127.0.0.1
 # - gossip.seeds: HOST:8301 of some of the nodes
 # - gossip.keyring_file: the cluster's key; the same on each machine (docs/operations/security.md, "Switch encryption on")
+# - admin.token_file: a token for backups and commands from other machines; the same on each machine
 #
 # `ringway check /etc/ringway/kv.yaml` finds mistakes. All settings: reference-kv.yaml in
 # /usr/share/doc/ringway/examples.
@@ -24,3 +25,5 @@ listen:
 # gossip:
 #   seeds: ["node-1.example:8301", "node-2.example:8301"]
 #   keyring_file: /var/lib/ringway/keyring
+# admin:
+#   token_file: /var/lib/ringway/admin.token

@@ -1,5 +1,5 @@
-# Clients reach the proxies only. The admin listeners ask for no password, so only pods of ringway reach them. The probes
-# of Kubernetes are always let through. For Prometheus, allow its pods the port `admin`.
+# Clients reach the proxies only. The probes of Kubernetes are always let through. For Prometheus, allow its pods the
+# port `metrics`.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -59,12 +59,15 @@ spec:
             # Kubernetes 1.35 and later copy this label from the machine. Without the label there is one zone.
             - name: ZONE
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
+            - name: RINGWAY_ADMIN_TOKEN_FILE
+              value: /run/secrets/ringway/admin-token
             # `ringway kv backup -` keeps a large partition in a temporary file, and the root is read-only.
             - name: TMPDIR
               value: /var/lib/ringway
           ports:
             - { name: data, containerPort: 8080 }
             - { name: admin, containerPort: 8081 }
+            - { name: metrics, containerPort: 8083 }
             - { name: peer, containerPort: 8082 }
             - { name: gossip, containerPort: 7946 }
             - { name: gossip-udp, containerPort: 7946, protocol: UDP }

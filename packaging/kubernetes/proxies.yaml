@@ -55,9 +55,12 @@ spec:
             # Kubernetes 1.35 and later copy this label from the machine. Without the label there is one zone.
             - name: ZONE
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
+            - name: RINGWAY_ADMIN_TOKEN_FILE
+              value: /run/secrets/ringway/admin-token
           ports:
             - { name: data, containerPort: 8080 }
             - { name: admin, containerPort: 8081 }
+            - { name: metrics, containerPort: 8083 }
             - { name: gossip, containerPort: 7946 }
             - { name: gossip-udp, containerPort: 7946, protocol: UDP }
           # The probes use the admin listener: it responds from the start, also while a large store opens. It has a place for

@@ -91,7 +91,7 @@ spec:
         - name: config
           configMap: { name: ringway-redis }
 ---
-# The admin listener takes admin commands, so other pods reach only the port of Redis.
+# Other pods reach only the port of Redis. For Prometheus, allow its pods the port `admin`.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

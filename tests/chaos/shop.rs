@@ -10,6 +10,9 @@ use serde_json::Value;
 
 use crate::support::{Client, Process, free_port, now, run_json, run_ok};
 
+const AUTHORIZATION: (&str, &str) =
+    ("Authorization", "Bearer 5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a");
+
 /// Number of partitions at the small scale: enough for every node to lead many, and few enough to list often.
 const PARTITIONS_SMALL: u32 = 256;
 /// The default of `cluster.partitions`. The files of the full scale leave the setting out.
@@ -122,7 +125,7 @@ impl ChaosCluster {
     /// [`Self::start`] with `count` nodes in another network.
     pub(crate) fn start_in(network: Box<dyn MemberNetwork>, count: usize) -> Self {
         let dir = tempfile::tempdir().expect("temporary directory");
-        fs::write(dir.path().join("keyring"), format!("{}\n", "5a".repeat(32))).expect("keyring");
+        fs::write(dir.path().join("keyring"), AUTHORIZATION.1.replace("Bearer ", "")).expect("keyring");
         let ids: Vec<String> = (1..=count).map(|n| format!("n{n}")).collect();
         let gossip: Vec<String> =
             ids.iter().map(|id| format!("{}:{}", network.host(id), free_port())).collect();
@@ -182,12 +185,19 @@ impl ChaosCluster {
 
     /// Runs an operator's command against the proxy's admin listener and expects it to succeed.
     pub(crate) fn operate(&self, args: &[&str]) -> String {
-        run_ok(&[args, &["--admin", &self.proxy.admin]].concat())
+        run_ok(&[args, &["--admin", &self.proxy.admin, "--token-file", &self.token_file()]].concat())
     }
 
     /// An operator's command that answers in JSON.
     pub(crate) fn operate_json(&self, args: &[&str]) -> Value {
-        run_json(&[args, &["--json", "--admin", &self.proxy.admin]].concat())
+        run_json(
+            &[args, &["--json", "--admin", &self.proxy.admin, "--token-file", &self.token_file()]].concat(),
+        )
+    }
+
+    /// The file of the key serves as that of the admin token, too.
+    pub(crate) fn token_file(&self) -> String {
+        self.dir.path().join("keyring").display().to_string()
     }
 
     /// The value of a metric without labels at a member.
@@ -200,7 +210,9 @@ impl ChaosCluster {
 
     /// The rows of `/v1/partitions` at a member; none when it does not answer.
     pub(crate) fn partitions(&self, admin: &str) -> Vec<Value> {
-        let Ok(answer) = self.client.try_send("GET", &format!("{admin}/v1/partitions"), &[], b"") else {
+        let Ok(answer) =
+            self.client.try_send("GET", &format!("{admin}/v1/partitions"), &[AUTHORIZATION], b"")
+        else {
             return Vec::new();
         };
         if answer.status != 200 {
@@ -225,7 +237,8 @@ impl ChaosCluster {
         let mut served = 0;
         for member in self.nodes.iter().chain([&self.proxy]) {
             let id = &member.id;
-            let Ok(answer) = self.client.try_send("GET", &format!("{}/v1/map", member.admin), &[], b"")
+            let Ok(answer) =
+                self.client.try_send("GET", &format!("{}/v1/map", member.admin), &[AUTHORIZATION], b"")
             else {
                 return Some(format!("{id} does not answer"));
             };
@@ -301,9 +314,13 @@ fn cluster_yaml() -> String {
     format!("cluster: {{ name: shop{partitions}, replicas: {REPLICAS}, hash_seed: 0, ownership: claimed }}\n")
 }
 
-fn gossip_yaml(dir: &Path, seeds: &[String]) -> String {
+/// A member in a network namespace needs a token, because the test is another machine to it.
+fn secrets_yaml(dir: &Path, host: &str, seeds: &[String]) -> String {
     let seeds: Vec<String> = seeds.iter().map(|seed| format!("\"{seed}\"")).collect();
-    format!("gossip: {{ seeds: [{}], keyring_file: {} }}\n", seeds.join(", "), dir.join("keyring").display())
+    let file = dir.join("keyring").display().to_string();
+    let admin =
+        if host.starts_with("127.") { String::new() } else { format!("admin: {{ token_file: {file} }}\n") };
+    format!("gossip: {{ seeds: [{}], keyring_file: {file} }}\n{admin}", seeds.join(", "))
 }
 
 fn start_node(
@@ -322,7 +339,7 @@ fn start_node(
          listen: {{ data: \"{host}:0\", admin: \"{host}:0\", peer: \"{host}:0\", gossip: \"{gossip}\" }}\n{}",
         cluster_yaml(),
         data_dir.display(),
-        gossip_yaml(dir, seeds),
+        secrets_yaml(dir, &host, seeds),
     );
     fs::write(dir.join(format!("{id}.yaml")), yaml).expect("node file");
     let process = run_file(network, dir, "kv", id);
@@ -335,7 +352,7 @@ fn start_proxy(network: &dyn MemberNetwork, dir: &Path, seeds: &[String]) -> Sta
         "{}listen: {{ data: \"{host}:0\", admin: \"{host}:0\", gossip: \"{host}:0\" }}\n{}{}\
          routes:\n  - {{ match: {{ path: \"/kv/{{key}}\" }}, key: {{ path: key }}, reads: primary }}\n",
         cluster_yaml(),
-        gossip_yaml(dir, seeds),
+        secrets_yaml(dir, &host, seeds),
         if Scale::is_full() { "" } else { PATIENT_PROXY },
     );
     fs::write(dir.join("proxy.yaml"), yaml).expect("proxy file");

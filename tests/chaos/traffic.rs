@@ -68,7 +68,8 @@ impl AuditedLoad {
         }
         let Scale { rate, keys, value_bytes, .. } = scale;
         let shape = LoadShape { key_prefix: "", rate: rate.into(), keys, value_bytes };
-        let more = [more, &["--admin", &cluster.proxy.admin]].concat();
+        let token_file = cluster.token_file();
+        let more = [more, &["--admin", &cluster.proxy.admin, "--token-file", &token_file]].concat();
         Self { large, ..Self::spawn(cluster, name, &shape, seconds, &more) }
     }
 

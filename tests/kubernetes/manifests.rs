@@ -80,6 +80,9 @@ struct Pods {
     net: u8,
 }
 
+/// The tests take the file of the key for it.
+const TOKEN_FILE: &str = "/run/secrets/ringway/admin-token";
+
 impl Pods {
     /// Starts a pod with a copy of a shipped file. The copy has fewer partitions, and replaces what a machine without
     /// Kubernetes lacks: DNS for the pods, their volumes, and a network for each.
@@ -94,6 +97,7 @@ impl Pods {
             ("[::]:", "${POD_IP}:"),
             ("\"ringway-nodes:7946\"", &seeds),
             ("/run/secrets/ringway/keyring", keyring.to_str().unwrap()),
+            (TOKEN_FILE, keyring.to_str().unwrap()),
             ("name: main,", &format!("name: main, partitions: {CLAIMED_PARTITIONS},")),
         ];
         let adapted = replacements.iter().fold(shipped, |text, (from, to)| {
@@ -119,6 +123,7 @@ fn check_warns_if_a_pod_with_an_ipv6_address_listens_only_on_ipv4() {
         let shipped = fs::read_to_string(packaging("kubernetes/config").join(file)).unwrap();
         let keyring = dir.path().join("pod.keyring");
         let adapted = shipped.replace("/run/secrets/ringway/keyring", keyring.to_str().unwrap());
+        let adapted = adapted.replace(TOKEN_FILE, keyring.to_str().unwrap());
         for (text, is_warned) in [(adapted.clone(), false), (adapted.replace("[::]:", "0.0.0.0:"), true)] {
             let path = dir.path().join(file);
             fs::write(&path, text).unwrap();
@@ -144,7 +149,11 @@ fn pods_with_the_same_configuration_file_form_a_cluster() {
     nodes.iter_mut().for_each(|node| drop(node.ready()));
     proxy.ready();
     let admin = format!("http://127.{net}.1.4:8081");
-    let status = run_json(&["status", "--wait", "--json", "--admin", &admin]);
+    let token = pods.dir.path().join("ringway-0.keyring");
+    let status =
+        run_json(&["status", "--wait", "--json", "--admin", &admin, "--token-file", token.to_str().unwrap()]);
+    assert_eq!(Client::new().get(&format!("http://127.{net}.1.1:8081/v1/dump")).status, 401);
+    assert_eq!(Client::new().get(&format!("http://127.{net}.1.1:8083/metrics")).status, 200);
     assert_eq!(status["ok"], true, "{status}");
     let (client, url, keys) = (Client::new(), format!("http://127.{net}.1.4:8080"), keys(20));
     store_all(&client, &url, &keys);

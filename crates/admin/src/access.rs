@@ -9,9 +9,11 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, HeaderMap};
 use ringway_config::parse_admin_tokens;
+use ringway_proxy::HostPattern;
 use subtle::ConstantTimeEq;
 
 use super::answer::AdminRefusal;
+use super::browser;
 use super::routes::AdminPage;
 
 /// The client of a connection.
@@ -21,13 +23,15 @@ pub(super) struct AdminPeer {
     pub(super) entrance: Entrance,
     /// The client, for the log and for the events of its orders.
     pub(super) name: Arc<str>,
+    /// The client has come by loopback or by the Unix socket.
+    is_local: bool,
 }
 
 /// The listeners for admin requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Entrance {
-    /// `listen.admin`: serves everything, and asks for a token if there is a token file. With certificates but no token
-    /// file, a client without a certificate gets only the probes and the page for people.
+    /// `listen.admin`: serves everything to a client with a token. With certificates but no token file, it serves only
+    /// the probes and the page for people. With neither, only clients of this machine get data and make changes.
     Network,
     /// `listen.admin`, for a client with a certificate of the operators' authority: serves everything.
     Certificate,
@@ -41,13 +45,14 @@ impl AdminPeer {
     /// A client that connected by TCP.
     pub(super) fn at(address: SocketAddr, entrance: Entrance) -> Self {
         // The port changes with each command, and says nothing about the operator.
-        Self { entrance, name: address.ip().to_string().into() }
+        let name = address.ip().to_string().into();
+        Self { entrance, name, is_local: address.ip().to_canonical().is_loopback() }
     }
 
     /// A client that connected to the Unix socket. `user` is its user id.
     pub(super) fn of_user(user: Option<u32>) -> Self {
         let name = user.map_or_else(|| "a local user".to_owned(), |user| format!("user {user}"));
-        Self { entrance: Entrance::Socket, name: name.into() }
+        Self { entrance: Entrance::Socket, name: name.into(), is_local: true }
     }
 }
 
@@ -102,15 +107,17 @@ pub fn read_tokens(path: &Path) -> anyhow::Result<Vec<String>> {
 /// Checks whether a client may see a page.
 ///
 /// # Errors
-/// 401 without the required token or certificate, 404 for a page that the listener does not serve.
+/// 401 without the required token or certificate, 403 for another machine or a foreign host name if there is neither,
+/// 404 for a page that the listener does not serve.
 pub(super) fn check(
     tokens: Option<&TokenFile>,
     needs_certificate: bool,
-    entrance: Entrance,
+    hosts: &[HostPattern],
+    peer: &AdminPeer,
     page: &AdminPage<'_>,
     headers: &HeaderMap,
 ) -> Result<(), AdminRefusal> {
-    match (entrance, tokens) {
+    match (peer.entrance, tokens) {
         (Entrance::Probes, _) if !page.is_for_monitoring() => Err(AdminRefusal::not_found(
             "probes_only",
             "this listener has only /livez, /readyz and /metrics",
@@ -125,6 +132,18 @@ pub(super) fn check(
                    RINGWAY_ADMIN_CERTIFICATE"
                 .to_owned(),
         }),
+        (Entrance::Network, None) if needs_certificate || page.is_for_monitoring() => Ok(()),
+        (Entrance::Network, None) if !peer.is_local && !page.is_public() && !page.is_health_report() => {
+            Err(AdminRefusal {
+                status: StatusCode::FORBIDDEN,
+                reason: "other_machine",
+                detail: "without `admin.token_file`, other machines get only metrics, probes and health".to_owned(),
+                next: "make a token with `openssl rand -hex 32`, and name its file in `admin.token_file` of every \
+                       member; or connect to 127.0.0.1 on that machine"
+                    .to_owned(),
+            })
+        }
+        (Entrance::Network, None) => browser::refuse_foreign_host(headers, hosts),
         _ => Ok(()),
     }
 }
@@ -178,7 +197,37 @@ mod tests {
             headers.insert(AUTHORIZATION, credentials.parse().unwrap());
         }
         let page = AdminPage::of(path).unwrap();
-        check(Some(tokens), false, entrance, &page, &headers).err().map(|refusal| refusal.reason)
+        let peer = AdminPeer::at(([192, 0, 2, 1], 1).into(), entrance);
+        check(Some(tokens), false, &[], &peer, &page, &headers).err().map(|refusal| refusal.reason)
+    }
+
+    #[test]
+    fn without_a_token_data_and_changes_need_loopback_and_a_known_host() {
+        let ask = |from: &str, host: &str, path: &str| {
+            let peer = AdminPeer::at(SocketAddr::new(from.parse().unwrap(), 1), Entrance::Network);
+            let headers = HeaderMap::from_iter([(hyper::header::HOST, host.parse().unwrap())]);
+            let hosts = ["ops.example".parse().unwrap()];
+            check(None, false, &hosts, &peer, &AdminPage::of(path).unwrap(), &headers)
+                .err()
+                .map(|it| it.reason)
+        };
+        for path in ["/v1/dump", "/v1/backup", "/v1/map", "/v1/hot", "/v1/events", "/v1/reload", "/v1/keys"] {
+            for from in ["192.0.2.1", "::ffff:10.0.0.1", "2001:db8::1"] {
+                assert_eq!(ask(from, "localhost", path), Some("other_machine"), "{from} {path}");
+            }
+            for from in ["127.0.0.1", "::1", "::ffff:127.0.0.1"] {
+                for host in ["localhost:8081", "[::1]:8081", "10.0.0.1", "ops.example"] {
+                    assert_eq!(ask(from, host, path), None, "{from} {host} {path}");
+                }
+                for host in ["foreign.example:8081", "127.0.0.1.foreign.example", "a@127.0.0.1"] {
+                    assert_eq!(ask(from, host, path), Some("foreign_page"), "{from} {host} {path}");
+                }
+            }
+        }
+        for path in ["/metrics", "/livez", "/readyz"] {
+            assert_eq!(ask("192.0.2.1", "foreign.example", path), None, "{path}");
+        }
+        assert_eq!(ask("192.0.2.1", "192.0.2.2", "/v1/report"), None);
     }
 
     #[test]

@@ -2,8 +2,9 @@
 //! anything.
 //!
 //! Browsers add the header `Origin` to requests that may change something, and `Sec-Fetch-Site` to requests to
-//! trustworthy addresses (`https`, loopback). Other programs send neither header, and are not checked. The `Host`
-//! header reveals DNS rebinding, an attack in which the attacker's host name resolves to this listener.
+//! trustworthy addresses (`https`, loopback). Other programs send neither header, and nor does a browser's `GET` to
+//! a plain host name. The `Host` header reveals DNS rebinding, an attack in which the attacker's host name resolves to
+//! this listener.
 
 use std::net::IpAddr;
 
@@ -47,6 +48,19 @@ pub(super) fn refuse_foreign_page<B>(
     if is_own { Ok(()) } else { Err(refusal("the request comes from a web page of another site")) }
 }
 
+/// Refuses a request without credentials whose host name an attacker may have made resolve to this listener.
+///
+/// # Errors
+/// A refusal with status 403.
+pub(super) fn refuse_foreign_host(headers: &HeaderMap, names: &[HostPattern]) -> Result<(), AdminRefusal> {
+    let host = single_value(headers, &HOST).and_then(authority);
+    // Only a client of HTTP/1.0 names no host, and no browser is one.
+    if !headers.contains_key(HOST) || host.is_some_and(|host| is_known(&host, names)) {
+        return Ok(());
+    }
+    Err(refusal("this request has no token, and names a host that is not configured"))
+}
+
 /// Whether the `Content-Type` is JSON. Another site's web page cannot make a browser send such a body.
 pub(super) fn is_json(headers: &HeaderMap) -> bool {
     let kind = headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
@@ -58,8 +72,7 @@ fn refusal(detail: &str) -> AdminRefusal {
         status: StatusCode::FORBIDDEN,
         reason: "foreign_page",
         detail: detail.to_owned(),
-        next: "open this listener by its IP address or as `localhost`, or add the host name to `listen.admin_hosts`, or use \
-               another program than a browser"
+        next: "open this listener by its IP address or as `localhost`, or add the host name to `listen.admin_hosts`"
             .to_owned(),
     }
 }

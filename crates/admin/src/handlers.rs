@@ -60,7 +60,7 @@ pub(super) async fn answer(
     }
     let tokens = state.sources.tokens.as_ref();
     if let Err(refusal) =
-        access::check(tokens, state.sources.has_tls, peer.entrance, &page, request.headers())
+        access::check(tokens, state.sources.has_tls, &state.sources.hosts, peer, &page, request.headers())
     {
         return refusal.into_response();
     }

@@ -260,6 +260,11 @@ impl<'p> AdminPage<'p> {
         matches!(self, Self::Livez | Self::Readyz | Self::Metrics)
     }
 
+    /// Whether members ask each other for the page to judge their health. It has no key and no value.
+    pub(super) fn is_health_report(&self) -> bool {
+        matches!(self, Self::Report | Self::CpuWait)
+    }
+
     /// Whether the page changes the cluster or this process. If so, the request must prove that it was not sent by a
     /// browser on behalf of another site's web page.
     pub(super) fn changes(&self) -> bool {

@@ -13,6 +13,10 @@ listen:
   peer: "[::]:8082"
   gossip: "[::]:7946"
   advertise: ${POD_IP}
+admin:
+  # Backups and other commands reach several pods.
+  token_file: /run/secrets/ringway/admin-token
+  probes: "[::]:8083"
 gossip:
   # All pods of the StatefulSet.
   seeds: ["ringway-nodes:7946"]

@@ -7,6 +7,10 @@ listen:
   admin: "[::]:8081"
   gossip: "[::]:7946"
   advertise: ${POD_IP}
+admin:
+  # Backups and other commands reach several pods.
+  token_file: /run/secrets/ringway/admin-token
+  probes: "[::]:8083"
 gossip:
   seeds: ["ringway-nodes:7946"]
   keyring_file: /run/secrets/ringway/keyring

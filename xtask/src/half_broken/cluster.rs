@@ -58,6 +58,7 @@ impl Cluster {
             let shared = format!(
                 "cluster: {{ name: half-broken, replicas: 3, ownership: claimed }}\n\
                  gossip: {{ seeds: [{seeds}], keyring_file: ./keyring }}\n\
+                 admin: {{ token_file: ./keyring }}\n\
                  listen: {{ data: \"{host}:{DATA}\", admin: \"{host}:{ADMIN}\", gossip: \"{host}:{GOSSIP}\""
             );
             let own = if id == PROXY {
@@ -157,7 +158,9 @@ impl Cluster {
         for id in NODES.iter().chain([&PROXY]) {
             let admin = format!("http://{}:{ADMIN}", self.host(id));
             let timeout = format!("{}s", RECOVERY_MAX.as_secs());
-            let status = ["status", "--wait", "--timeout", &timeout, "--admin", &admin];
+            let token = self.dir.join("keyring").display().to_string();
+            let status =
+                ["status", "--wait", "--timeout", &timeout, "--admin", &admin, "--token-file", &token];
             while !run::capture(&self.program.to_string_lossy(), &status)?.contains(AT_REST) {
                 ensure!(now() < deadline, "partitions still have to move after {RECOVERY_MAX:?}");
                 sleep(POLL_INTERVAL);

@@ -800,6 +800,9 @@ pub struct RequestExplanation {
     /// If the request names no client: the rule or guard that gives some addresses 403, as a sentence.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub for_some_addresses: Option<String>,
+    /// The compiled rule behind one of these causes, in YAML.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub rule: Option<String>,
     /// Where in the request the key is, in words. `None`: the request has no key, and goes to any healthy node.
     pub key_from: Option<String>,
     /// The explanation of the key.

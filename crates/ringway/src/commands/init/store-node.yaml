@@ -16,8 +16,8 @@ node:
   bootstrap: [n1, n2, n3]
   data_dir: ./data/nNUMBER
 
-# On machines of their own, all nodes can use the same ports. Other nodes must reach `peer` and `gossip`. If
-# `peer` is not a loopback address, `gossip.keyring_file` is required.
+# On machines of their own, all nodes can use the same ports. Other nodes must reach `peer`, `gossip` and `admin`.
+# They then need `gossip.keyring_file`, and `admin.token_file` for backups.
 listen:
   data: 127.0.0.1:810NUMBER
   admin: 127.0.0.1:820NUMBER
