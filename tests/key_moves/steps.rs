@@ -701,7 +701,7 @@ fn command_that_leads_a_process_group_of_its_own_ends_with_its_move() {
 #[ignore = "needs etcd"]
 fn held_write_is_not_sent_after_its_client_has_left() {
     let firms = Firms::in_etcd();
-    let proxy = firms.proxy_with("one", &format!("{PATIENT}edge: {{ abort_on_close: true }}\n"));
+    let proxy = firms.proxy_with("one", PATIENT);
     proxy.call_ok("hold", TO_SOUTH);
     for (framing, body) in [
         ("content-length: 2", "v1"),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{Site, block, echoing, with_servers};
 use crate::support::plain::Server;
-use crate::support::{eventually, raw, run_ok};
+use crate::support::{raw, run_ok};
 
 #[test]
 fn only_the_chosen_header_names_the_client_and_an_unknown_client_passes_no_allow() {
@@ -238,6 +238,7 @@ fn rule_of_the_guide_holds_for_every_route_and_explain_names_it() {
 
     let explain = |request| run_ok(&["explain", "--admin", &site.proxy.admin, "--request", request]);
     assert!(explain("/admin/users").contains("for some addresses, front_door.rules[0] refuses"));
+    assert!(explain("/admin/users").contains("rule       { match: { path: '/admin/**', ignore_case: true"));
     assert!(!explain("/shop").contains("front_door.rules"));
 
     site.edit("except: { path: /admin/login }", "except: { headers: { X-Debug: false } }");
@@ -247,20 +248,14 @@ fn rule_of_the_guide_holds_for_every_route_and_explain_names_it() {
 }
 
 #[test]
-fn status_and_the_log_warn_of_a_passed_guard_until_a_reload_mends_it() {
+fn earlier_route_opens_no_guard() {
     let servers = [echoing("a")];
     let site = Site::in_front_of(
         &servers,
-        "front_door: { rules: [] }\nroutes:\n  - { match: { query: { room: true } }, key: { query: room } }\n  \
+        "routes:\n  - { match: { query: { room: true } }, key: { query: room } }\n  \
          - { match: { path: '/admin/**' }, key: { host: true }, allow: [10.0.0.0/8] }",
     );
-    let rule = "{ match: { path: '/admin/**' }, allow: ['10.0.0.0/8'] }";
-    let status = || site.client.get(&format!("{}/v1/members", site.proxy.admin)).text();
-    eventually("the warning", || status().contains(rule).then_some(()));
-    site.proxy.process.log_with(rule);
-    site.edit("rules: []", &format!("rules: [{rule}]"));
-    eventually("no warning", || (!status().contains("guard_passed")).then_some(()));
-    assert_eq!(site.get("/admin/users?room=1", &[]).status, 403);
+    assert_eq!(["/admin/users?room=1", "/chat?room=1"].map(|path| site.get(path, &[]).status), [403, 200]);
 }
 
 #[test]

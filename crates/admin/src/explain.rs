@@ -266,6 +266,7 @@ pub(super) async fn request(
                 route: route.map_or("none", |at| &options.routes[at].name).to_owned(),
                 own_status: Some(own.status),
                 own_cause: Some(own.cause.clone()),
+                rule: own.rule.clone(),
                 ..RequestExplanation::default()
             });
         }
@@ -277,6 +278,7 @@ pub(super) async fn request(
         route: route.name.clone(),
         rewritten: rewritten.as_ref().map(ToString::to_string),
         own_status: own_response.as_ref().map(|own| own.status),
+        rule: own_response.as_ref().or(for_some_addresses.as_ref()).and_then(|own| own.rule.clone()),
         own_cause: own_response.map(|own| own.cause),
         for_some_addresses: for_some_addresses.map(|own| own.cause),
         backup: policy.and_then(|policy| policy.backup_pool.clone()),

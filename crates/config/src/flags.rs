@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use crate::problem::{Mark, Problem, Problems, Report, Severity, echo};
+use crate::problem::{Mark, Problem, Problems, Report, echo};
 use crate::tree::{self, Entry, Kind, Node};
 use crate::{read_text, spaces, suggest, variables};
 
@@ -99,7 +99,7 @@ impl Reader<'_> {
                 self.report.add(problem.remedy("write a value, or remove the line"));
             }
             if !flag.is_command {
-                variables::replace(&mut value, &variables::process_variable, Severity::Error, self.report);
+                variables::replace(&mut value, &variables::process_variable, self.report);
             }
             self.values(flag, None, &value);
         }

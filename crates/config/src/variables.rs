@@ -24,14 +24,12 @@ pub(crate) fn process_variable(name: &str) -> Option<String> {
 }
 
 /// Replaces the variables in all values of a tree. A value with an invalid variable is reported and stays unchanged.
-/// `of_nested` is the severity of a variable in a default, which is plain text.
-pub(crate) fn replace(root: &mut Node, environment: Environment<'_>, of_nested: Severity, report: &Report) {
-    Replacing { environment, of_nested, report }.node(root, "");
+pub(crate) fn replace(root: &mut Node, environment: Environment<'_>, report: &Report) {
+    Replacing { environment, report }.node(root, "");
 }
 
 struct Replacing<'r> {
     environment: Environment<'r>,
-    of_nested: Severity,
     report: &'r Report,
 }
 
@@ -50,7 +48,7 @@ impl Replacing<'_> {
                                     "the setting would get the name of that variable, and not its value",
                                 )
                                 .remedy("use one variable");
-                        self.report.add(Problem { severity: self.of_nested, ..problem });
+                        self.report.add(problem);
                     }
                     let original = std::mem::replace(text, values.text.clone());
                     if !values.variables.is_empty() {
@@ -274,12 +272,9 @@ mod tests {
     }
 
     #[test]
-    fn variable_in_a_default_gives_a_warning() {
+    fn variable_in_a_default_is_refused() {
         let message = message_for("${NONE:-${A}}");
-        assert!(
-            message.contains("warning: listen.data: a variable in a default is not replaced"),
-            "{message}"
-        );
+        assert!(message.contains("error: listen.data: a variable in a default is not replaced"), "{message}");
     }
 
     #[test]

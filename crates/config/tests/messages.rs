@@ -9,8 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Files that are accepted with warnings. All other files are refused.
-const WARNED: [&str; 15] = [
-    "advertised-but-not-listened-on",
+const WARNED: [&str; 14] = [
     "backends-placed-by-lookup",
     "backends-read-anywhere",
     "bootstrap-misspelt",

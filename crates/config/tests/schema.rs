@@ -10,7 +10,7 @@ use std::process::Command;
 use ringway_config::{json_schema, load};
 
 /// Files that [`load`] refuses and the schema accepts, grouped by the rule that the schema cannot express.
-const NOT_IN_THE_SCHEMA: [(&str, &[&str]); 7] = [
+const NOT_IN_THE_SCHEMA: [(&str, &[&str]); 8] = [
     (
         "the files and directories that a configuration names must exist",
         &["access-log-directory", "access-log-in-no-directory", "data-dir-is-a-file", "proxy-tls"],
@@ -44,7 +44,11 @@ const NOT_IN_THE_SCHEMA: [(&str, &[&str]); 7] = [
         ],
     ),
     ("two listeners need two addresses", &["ports-clash", "ports-clash-with-a-default"]),
-    ("listeners for other machines need a keyring", &["peer-off-loopback-without-keyring"]),
+    (
+        "listeners for other machines need a keyring",
+        &["advertised-but-not-listened-on", "peer-off-loopback-without-keyring"],
+    ),
+    ("a backend's address names one host", &["backend-on-every-host"]),
     ("a share is a fraction from 0 to 1", &["tracing", "tracing-to-grpc-port"]),
     ("`upstream.tls` has no default value", &["upstream-tls-without-value"]),
 ];

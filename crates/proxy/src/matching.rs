@@ -199,7 +199,7 @@ impl Conditions {
             && self.fit_headers(head)?)
     }
 
-    fn fit_headers(&self, head: RoutingHead<'_>) -> Result<bool, Reason> {
+    pub(crate) fn fit_headers(&self, head: RoutingHead<'_>) -> Result<bool, Reason> {
         self.of_policy.headers.iter().try_fold(true, |is_met, (name, condition)| {
             let mut values = header_values(head, name, &self.removed_headers).peekable();
             if values.peek().is_none() && is_preflight(head) && !self.removed_headers.contains(name) {

@@ -119,6 +119,27 @@ impl PathTemplate {
         self.ignoring_final_slash()
     }
 
+    /// The paths that a guard in a route with this template is for.
+    pub(crate) fn for_guard(self) -> Self {
+        self.with_decoded_slashes().ignoring_case().ignoring_final_slash()
+    }
+
+    /// The same template, which ignores neither case nor a final `/`.
+    pub(crate) fn in_one_spelling(mut self) -> Self {
+        for template in &mut self.templates {
+            template.ignores_case = false;
+            template.ignores_final_slash = false;
+        }
+        self
+    }
+
+    /// The same template, which also matches `/` where its text has `%2F`. Many servers read both as one path.
+    pub(crate) fn with_decoded_slashes(mut self) -> Self {
+        let decoded = Vec::from_iter(self.templates.iter().filter_map(Template::with_decoded_slashes));
+        self.templates.extend(decoded);
+        self
+    }
+
     /// Whether this is or has a regular expression.
     #[must_use]
     pub fn has_pattern(&self) -> bool {

@@ -249,8 +249,6 @@ codes! {
     StateNotSaved: "state_not_saved", "The state file cannot be written";
     /// The file has changes that need a restart.
     RestartNeeded: "restart_needed", "Changes need a restart";
-    /// An earlier route takes requests of a guarded one.
-    GuardPassed: "guard_passed", "An earlier route passes the guard of {}";
     /// The files of a certificate cannot be read.
     CertificateUnreadable: "certificate_unreadable", "A certificate cannot be read";
     /// A certificate expires soon, or has expired.

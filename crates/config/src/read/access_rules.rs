@@ -1,12 +1,12 @@
-//! `front_door.rules`, and the warnings about guards in routes that do not hold.
+//! `front_door.rules`.
 
 use http::HeaderName;
 use ipnet::IpNet;
 use ringway_proxy::edge::EdgeOptions;
 use ringway_proxy::{AccessRule, RULES_MAX, RequestMatch, RouteConditions, RoutingOptions, RuleFlaw};
 
-use super::front_door::{REFUSED, has_encoded_slash, networks, warn_of_shut_door};
-use super::matching::MatchReader;
+use super::front_door::{REFUSED, networks, warn_of_shut_door};
+use super::matching::{MatchReader, MatchUse};
 use crate::problem::echo;
 use crate::section::{Field, Section};
 
@@ -29,12 +29,13 @@ pub(super) fn read<'t>(
 fn rule(item: &Field<'_>, matches: &mut MatchReader, edge: &EdgeOptions) -> Option<AccessRule> {
     let section = item.section(&KEYS)?;
     let request_match = |(matching, conditions)| RequestMatch { matching, conditions };
-    let requests = matches.read(&section).map(request_match);
+    let requests = matches.read(&section, MatchUse::Rule).map(request_match);
     let exceptions = match section.field("except") {
         Some(field) if field.is_list() => field.items(EXCEPTIONS_MAX),
         field => field.into_iter().collect(),
     };
-    let exceptions: Vec<_> = exceptions.iter().map(|it| matches.read_field(it).map(request_match)).collect();
+    let exceptions: Vec<_> =
+        exceptions.iter().map(|it| matches.read_field(it, MatchUse::Exception).map(request_match)).collect();
     let allow = networks(&section, "allow", REFUSED);
     let deny = networks(&section, "deny", REFUSED).unwrap_or_default();
     let because = "clients without a certificate get 403";
@@ -47,7 +48,7 @@ fn rule(item: &Field<'_>, matches: &mut MatchReader, edge: &EdgeOptions) -> Opti
         requires_certificate,
     };
     check_demands(item, &section, &rule, edge);
-    warn_of_narrow_path(&section, &rule);
+    refuse_narrow_path(&section, &rule);
     Some(rule)
 }
 
@@ -96,29 +97,23 @@ fn has_all_addresses(networks: &Vec<IpNet>) -> bool {
     IpNet::aggregate(networks).iter().filter(|network| network.prefix_len() == 0).count() == 2
 }
 
-/// Warns of a path that guards less than it seems to.
-fn warn_of_narrow_path(section: &Section<'_>, rule: &AccessRule) {
+/// Refuses a path that guards less than it seems to.
+fn refuse_narrow_path(section: &Section<'_>, rule: &AccessRule) {
     let Some(paths) = rule.requests.matching.path.as_ref().filter(|it| !it.has_pattern()) else { return };
     let texts = paths.to_string();
     let is_single = |path: &&str| path.ends_with('/') && !paths.matches(&format!("{path}x"));
     if let Some(path) = texts.split(' ').find(is_single).map(echo) {
         section
-            .warn_in("match", "path", format!("`{path}` matches only this path, and nothing below it"))
+            .refuse_in("match", "path", format!("`{path}` matches only this path, and nothing below it"))
             .accepted("a path, with `/**` at the end if it stands for everything below it")
             .because(format!("the rule does not guard paths like `{path}x`"))
-            .remedy(format!("write `{path}**` to guard them, too"));
-    }
-    let lacks_plain_form = |path: &str| !paths.matches(&path.replace("%2F", "/").replace("%2f", "/"));
-    if has_encoded_slash(Some(paths)) && texts.split(' ').any(lacks_plain_form) {
-        section
-            .warn_in("match", "path", "has `%2F`, and does not guard the same path with `/`")
-            .accepted("a list with both paths")
-            .because("many servers read them as one path")
-            .remedy("add the path with `/` to the list");
+            .remedy(format!(
+                "write `{path}**` to guard them, too; for only this path, write `pattern: '^{path}?$'`"
+            ));
     }
 }
 
-/// Warns of rules that cannot do what was meant. `items` are their places in the file.
+/// Reports rules that cannot do what was meant. `items` are their places in the file.
 pub(super) fn check_rules(items: &[Field<'_>], routing: &RoutingOptions) {
     if items.is_empty() {
         return;
@@ -134,7 +129,9 @@ pub(super) fn check_rules(items: &[Field<'_>], routing: &RoutingOptions) {
                     .remedy("correct the exception, or move it to the rule that guards its requests");
             }
             RuleFlaw::ExceptionForAll { exception } => item
-                .warn(format!("except[{exception}] fits every request of `match`, so the rule has no effect"))
+                .refuse(format!(
+                    "except[{exception}] fits every request of `match`, so the rule has no effect"
+                ))
                 .accepted("exceptions for some requests of `match`")
                 .because("every client is admitted")
                 .remedy("make the exception narrower"),
@@ -148,51 +145,24 @@ pub(super) fn check_rules(items: &[Field<'_>], routing: &RoutingOptions) {
     let removed = routing.removed_headers();
     for (item, rule) in items.iter().zip(&routing.access_rules) {
         for request_match in rule.all_matches() {
-            warn_of_removed_header(item, &request_match.conditions, &removed);
+            refuse_removed_header(item, &request_match.conditions, &removed);
         }
     }
 }
 
-/// Warns of a rule that seems to be for all clients, in a file that also has clients of Redis.
-pub(super) fn warn_of_redis(items: &[Field<'_>], routing: &RoutingOptions, edge: &EdgeOptions) {
-    let is_optional = edge.client_tls.as_ref().is_some_and(|clients| !clients.is_required);
-    let seems_general = |rule: &AccessRule| {
-        let is_for_all = rule.requests == RequestMatch::default();
-        is_for_all || (rule.requires_certificate && is_optional)
-    };
-    if let Some((item, _)) = items.iter().zip(&routing.access_rules).find(|(_, rule)| seems_general(rule)) {
-        item.warn("the rule does not hold for the clients of Redis")
-            .accepted("rules for HTTP, and `redis.listen` behind a password or a firewall")
-            .because("rules judge HTTP requests, and `required: false` also admits Redis clients without a certificate")
-            .remedy("see that Redis is protected; for certificates, serve it by a proxy of its own with `required: true`");
-    }
-}
-
-/// Warns of guards that an earlier route passes, and of conditions that see nothing. `items` are the routes in the file.
+/// Refuses the conditions that see nothing. `items` are the routes in the file.
 pub(super) fn check_routes(items: &[Field<'_>], routing: &RoutingOptions) {
-    if items.is_empty() {
-        return;
-    }
-    for overlap in routing.guard_overlaps() {
-        items[overlap.guard]
-            .warn(overlap.problem)
-            .accepted(
-                "before a guarded route, only routes that lie wholly inside its `match`, or apart from it",
-            )
-            .because("the first route that matches wins, and only its guards apply")
-            .remedy(overlap.remedy);
-    }
     let removed = routing.removed_headers();
     for (item, route) in items.iter().zip(&routing.routes) {
         if let Some(policy) = routing.policies.get(&route.name) {
-            warn_of_removed_header(item, &policy.conditions, &removed);
+            refuse_removed_header(item, &policy.conditions, &removed);
         }
     }
 }
 
-fn warn_of_removed_header(item: &Field<'_>, conditions: &RouteConditions, removed: &[HeaderName]) {
+fn refuse_removed_header(item: &Field<'_>, conditions: &RouteConditions, removed: &[HeaderName]) {
     if let Some((name, _)) = conditions.headers.iter().find(|(name, _)| removed.contains(name)) {
-        item.warn(format!(
+        item.refuse(format!(
             "the condition for `{name}` never sees that header, because all requests lose it first"
         ))
         .accepted(

@@ -37,8 +37,8 @@ pub(super) fn rows() -> Row<AdminSettings> {
             .example("0.0.0.0:8083"),
     ];
     R::section("admin", rows)
-        .doc("Tokens and certificates for the admin listener, and further addresses for it. Default none: no client \
-              needs a token.")
+        .doc("Tokens and certificates for the admin listener, and further addresses for it. Default none: other \
+              machines get only metrics, probes and health.")
         .commented_out()
 }
 

@@ -186,8 +186,8 @@ pub(super) fn check_servers(
     let (servers, placement) = places;
     if let Source::List(list) = &settings.source {
         warn_of_own_address(parent, servers, network, list);
-        warn_of_unspecified_address(parent, servers, list);
-        warn_of_ipv4_twins(parent, servers, list);
+        refuse_unspecified_address(parent, servers, list);
+        refuse_ipv4_twins(parent, servers, list);
     }
     if let Some(ring) = cluster.algorithm.ring() {
         check_ring_names(parent, servers, ring, settings);
@@ -219,14 +219,14 @@ fn warn_of_own_address(parent: &Section<'_>, place: &str, network: &Network, lis
 }
 
 /// Warns of an address like `0.0.0.0:80`, which is probably copied from a server's own settings.
-fn warn_of_unspecified_address(parent: &Section<'_>, place: &str, list: &[ListedBackend]) {
+fn refuse_unspecified_address(parent: &Section<'_>, place: &str, list: &[ListedBackend]) {
     let is_unspecified = |backend: &&ListedBackend| match backend.address {
         BackendAddress::Ip(address) => address.ip().to_canonical().is_unspecified(),
         BackendAddress::Host(..) => false,
     };
     if let Some(ListedBackend { id, address, .. }) = list.iter().find(is_unspecified) {
         parent
-            .warn_in(place, "list", format!("the address `{address}` of `{id}` names no host"))
+            .refuse_in(place, "list", format!("the address `{address}` of `{id}` names no host"))
             .accepted("the address of the backend's host")
             .because("each proxy sends the requests for this backend's keys to its own host")
             .remedy("write `127.0.0.1` if the backend runs beside the proxy");
@@ -234,14 +234,14 @@ fn warn_of_unspecified_address(parent: &Section<'_>, place: &str, list: &[Listed
 }
 
 /// Warns of a server that is listed as `10.0.0.1:80` and as `[::ffff:10.0.0.1]:80`.
-fn warn_of_ipv4_twins(parent: &Section<'_>, place: &str, list: &[ListedBackend]) {
+fn refuse_ipv4_twins(parent: &Section<'_>, place: &str, list: &[ListedBackend]) {
     let addresses = list.iter().filter_map(|backend| match backend.address {
         BackendAddress::Ip(address) => Some((address, &backend.id)),
         BackendAddress::Host(..) => None,
     });
     if let Some((id, other)) = ipv4_twins(addresses).first() {
         parent
-            .warn_in(place, "list", format!("`{id}` has the address of `{other}`, written with `::ffff:`"))
+            .refuse_in(place, "list", format!("`{id}` has the address of `{other}`, written with `::ffff:`"))
             .accepted("one entry for each backend")
             .because("the backend gets two shares of the keys, and a retry may reach it again")
             .remedy("list it once, with `weight` for a larger share");

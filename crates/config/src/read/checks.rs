@@ -87,10 +87,15 @@ fn exposure(root: &Section<'_>, network: &Network, admin: &AdminSettings) {
     let is_off_loopback = |address: SocketAddr| !address.ip().is_loopback();
     // The address is then that of a group of companions, whose keyring has its own check.
     let has_lists_only = root.has("", "backends") || super::pools::are_all(root);
-    if is_off_loopback(listen.gossip) && !is_encrypted && !has_lists_only {
-        root.warn_in("listen", "gossip", format!("`{}` is not loopback, and {unencrypted_reason}", listen.gossip))
+    // `accept_plain` has a warning of its own. A running cluster needs it to get its first keyring.
+    if is_off_loopback(listen.gossip)
+        && network.gossip.keyring.is_empty()
+        && !has_lists_only
+        && !root.has("gossip", "keyring_file")
+    {
+        root.refuse_in("listen", "gossip", format!("`{}` is not loopback, and {unencrypted_reason}", listen.gossip))
             .accepted("a keyring, or a loopback address")
-            .because("any host that can send packets there can join the cluster and see its members")
+            .because("any host that can send packets there can join the cluster, and take its keys")
             .remedy("make a key with `openssl rand -hex 32`, put it into a file on every member and name the file in `gossip.keyring_file`");
     }
     if let Some(peer) = listen.peer.filter(|peer| is_off_loopback(*peer) && !is_encrypted) {
@@ -102,7 +107,7 @@ fn exposure(root: &Section<'_>, network: &Network, admin: &AdminSettings) {
     if is_off_loopback(listen.admin) && admin.token_file.is_none() && admin.tls.is_none() {
         root.warn_in("listen", "admin", format!("`{}` is not loopback, and there is no `admin.token_file`", listen.admin))
             .accepted("a file with a token, or a loopback address")
-            .because("any client that can connect there can move and drop data")
+            .because("other machines get only metrics, probes and health; backups and commands from there get 403")
             .remedy("make a token with `openssl rand -hex 32`, put it into a file on every member and name the file in `admin.token_file`");
     }
     loopback_with_foreign_seeds(root, network);

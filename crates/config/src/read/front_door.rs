@@ -38,6 +38,14 @@ pub(super) fn of_all(section: &Section<'_>) -> FrontDoor {
     read(section, None)
 }
 
+/// Whether a route has a setting that refuses or limits requests.
+pub(super) fn has_guard(route: &Section<'_>) -> bool {
+    let settings = ["allow", "deny", "answer", "rate_limit", "body_max"].map(|setting| ("", setting));
+    let mut all =
+        settings.into_iter().chain([("request", "set"), ("request", "remove"), ("key", "certificate")]);
+    all.any(|(section, setting)| route.has(section, setting))
+}
+
 /// Reads the settings in a route. `None` if it has none of them.
 pub(super) fn of_route(
     route: &Section<'_>,
@@ -56,17 +64,6 @@ pub(super) fn of_route(
             .accepted("lists that some address passes")
             .because("a client must pass the lists of `front_door` and those of its route")
             .remedy("add `exempt: [allow, deny]` to the route");
-    }
-    let has_guard = !door.allow.is_empty()
-        || !door.deny.is_empty()
-        || !door.rate_limits.is_empty()
-        || door.answer.is_some();
-    if has_guard && has_encoded_slash(path) {
-        route
-            .warn_in("match", "path", "has `%2F`, and does not guard the same path with `/`")
-            .accepted("a route for each of the two paths")
-            .because("many servers read them as one path")
-            .remedy("add a route with `/` and the same guards, and keep this one");
     }
     let because = "`true` serves requests at `listen.plain` instead of redirecting them";
     route.flag("allow_plain", &mut door.allows_plain, because);
@@ -102,10 +99,10 @@ fn read(section: &Section<'_>, path: Option<&PathTemplate>) -> FrontDoor {
     };
     if section.is_left_empty("allow") {
         section
-            .warn("allow", "has no value, so every client is admitted")
+            .refuse("allow", "has no value")
             .accepted("a list of addresses and ranges")
-            .because("a setting without a value counts as missing")
-            .remedy("list the addresses; to refuse all, write `answer: { status: 403 }`");
+            .because("a setting without a value counts as missing, so every client would be admitted")
+            .remedy("list the addresses, or write `[0.0.0.0/0, \"::/0\"]` for all; `answer: { status: 403 }` refuses all");
     }
     warn_of_shut_door(section, &door);
     if let Some(field) = section.field("rate_limit") {
@@ -136,11 +133,6 @@ pub(super) fn warn_of_shut_door(section: &Section<'_>, door: &FrontDoor) {
             .because("`deny` counts first, unlike in nginx")
             .remedy("take `deny` out");
     }
-}
-
-/// Whether a template has `%2F`, so that it misses the same path with `/`.
-pub(super) fn has_encoded_slash(path: Option<&PathTemplate>) -> bool {
-    path.is_some_and(|path| !path.has_pattern() && path.to_string().to_ascii_uppercase().contains("%2F"))
 }
 
 fn exemptions(route: &Section<'_>) -> Vec<Exemption> {

@@ -9,7 +9,7 @@ use http::Method;
 use ringway_proxy::edge::EdgeOptions;
 use ringway_proxy::{HostPattern, PathTemplate, RouteConditions, RouteMatch, ValueCondition};
 
-use crate::problem::echo;
+use crate::problem::{Severity, echo};
 use crate::section::{Field, NamedEntry, Section};
 
 /// Largest numbers of patterns in a file, of entries in another list, and of headers or parameters in a route.
@@ -31,6 +31,25 @@ const KEYS: [&str; 10] = [
 ];
 const BECAUSE: &str = "it says which requests take the route";
 
+/// What the requests of a `match` are chosen for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum MatchUse {
+    Route,
+    GuardedRoute,
+    Rule,
+    Exception,
+}
+
+impl MatchUse {
+    /// How bad it is if the `match` lacks requests that it is meant to have.
+    fn severity(self) -> Severity {
+        match self {
+            Self::GuardedRoute | Self::Rule => Severity::Error,
+            Self::Route | Self::Exception => Severity::Warning,
+        }
+    }
+}
+
 /// Reads `match` in the routes of one file, or in its rules.
 pub(super) struct MatchReader {
     /// The ports of the listeners. 0 stands for any.
@@ -45,17 +64,29 @@ impl MatchReader {
     }
 
     /// `None` if a condition is invalid, because without that condition the route would match too many requests.
-    pub(super) fn read(&mut self, route: &Section<'_>) -> Option<(RouteMatch, RouteConditions)> {
-        route.field("match").map_or_else(|| Some(Default::default()), |field| self.read_field(&field))
+    pub(super) fn read(
+        &mut self,
+        route: &Section<'_>,
+        usage: MatchUse,
+    ) -> Option<(RouteMatch, RouteConditions)> {
+        route.field("match").map_or_else(|| Some(Default::default()), |field| self.read_field(&field, usage))
     }
 
     /// Like [`Self::read`], for the value of `match` or of `except`.
-    pub(super) fn read_field(&mut self, field: &Field<'_>) -> Option<(RouteMatch, RouteConditions)> {
+    pub(super) fn read_field(
+        &mut self,
+        field: &Field<'_>,
+        usage: MatchUse,
+    ) -> Option<(RouteMatch, RouteConditions)> {
         let section = field.section(&KEYS)?;
-        let paths = self.paths(&section);
-        let hosts = one_or_list(&section, "host", ENTRIES_MAX, host);
-        let methods = one_or_list(&section, "method", ENTRIES_MAX, method);
-        let ports = one_or_list(&section, "port", ENTRIES_MAX, |field| self.port(field));
+        if usage == MatchUse::Exception {
+            refuse_empty_conditions(&section);
+        }
+        let severity = usage.severity();
+        let paths = self.paths(&section, usage);
+        let hosts = one_or_list(&section, "host", ENTRIES_MAX, |field| host(field, severity));
+        let methods = one_or_list(&section, "method", ENTRIES_MAX, |field| method(field, severity));
+        let ports = one_or_list(&section, "port", ENTRIES_MAX, |field| self.port(field, severity));
         let (headers, query) = (self.conditions(&section, "headers"), self.conditions(&section, "query"));
         let mut methods = methods?;
         let matching = RouteMatch {
@@ -67,8 +98,10 @@ impl MatchReader {
     }
 
     /// Reads `path` or `pattern`.
-    fn paths(&mut self, section: &Section<'_>) -> Option<Vec<PathTemplate>> {
-        let (mut ignores_case, mut ignores_final_slash, mut ignores_suffix) = (false, false, false);
+    fn paths(&mut self, section: &Section<'_>, usage: MatchUse) -> Option<Vec<PathTemplate>> {
+        let mut ignores_case = usage == MatchUse::Rule && !section.has("", "pattern");
+        let mut ignores_final_slash = ignores_case;
+        let mut ignores_suffix = false;
         section.flag("ignore_case", &mut ignores_case, "Express and other servers read `/Admin` as `/admin`");
         section.flag(
             "ignore_final_slash",
@@ -78,7 +111,7 @@ impl MatchReader {
         section.flag("ignore_suffix", &mut ignores_suffix, "Rails reads `/login.json` as `/login`");
         if !section.has("", "pattern") {
             return one_or_list(section, "path", ENTRIES_MAX, |field| {
-                let path = template(field)?;
+                let path = template(field, usage.severity())?;
                 let path = if ignores_case { path.ignoring_case() } else { path };
                 let path = if ignores_suffix { path.ignoring_suffix() } else { path };
                 Some(if ignores_final_slash { path.ignoring_final_slash() } else { path })
@@ -98,7 +131,7 @@ impl MatchReader {
         }
         one_or_list(section, "pattern", PATTERNS_MAX, |field| {
             let path = self.pattern(field, |text| PathTemplate::pattern(text, ignores_case))?;
-            warn_of_spelling(field, &path.to_string());
+            check_spelling(field, &path.to_string(), usage.severity());
             Some(path)
         })
     }
@@ -121,11 +154,11 @@ impl MatchReader {
         (self.pattern_count <= PATTERNS_MAX).then(|| field.parsed_by(parse, accepted, BECAUSE))?
     }
 
-    fn port(&self, field: &Field<'_>) -> Option<u16> {
+    fn port(&self, field: &Field<'_>, severity: Severity) -> Option<u16> {
         let port = field.parsed::<NonZeroU16>("a port from 1 to 65535", BECAUSE)?.get();
         if !self.ports.contains(&port) && !self.ports.contains(&0) {
             field
-                .warn(format!("no listener has the port {port}"))
+                .report(severity, format!("no listener has the port {port}"))
                 .accepted("a port of `listen.data` or `listen.plain`; the port in `Host` does not count")
                 .because("no request takes the route, or meets its guards")
                 .remedy("correct the port, or add it to `listen.data`");
@@ -179,7 +212,18 @@ fn one_or_list<T>(
     (!values.is_empty() && values.len() == items.len()).then_some(values)
 }
 
-fn template(field: &Field<'_>) -> Option<PathTemplate> {
+/// A condition without a value counts as missing, as after an empty variable.
+fn refuse_empty_conditions(exception: &Section<'_>) {
+    for key in KEYS.into_iter().filter(|key| exception.is_left_empty(key)) {
+        exception
+            .refuse(key, "has no value")
+            .accepted("a value for each condition of an exception")
+            .because("a setting without a value counts as missing, so the exception would free more requests than meant")
+            .remedy("write the value, or take the line out");
+    }
+}
+
+fn template(field: &Field<'_>, severity: Severity) -> Option<PathTemplate> {
     field.has_pattern("^/");
     let is_pattern = field.text()?.contains(['(', '|', '^', '$']);
     let accepted = match is_pattern {
@@ -188,30 +232,37 @@ fn template(field: &Field<'_>) -> Option<PathTemplate> {
     };
     let path = field.parsed(accepted, BECAUSE)?;
     if is_pattern {
-        warn_of_foreign_pattern(field, "write `{id}` for `:id(…)`, and a regular expression under `pattern`");
+        // OData has paths like `/$batch`.
+        let is_usual = !field.text()?.contains(['(', '|', '^']) && !field.text()?.ends_with('$');
+        let severity = if is_usual { Severity::Warning } else { severity };
+        report_foreign_pattern(
+            field,
+            severity,
+            "write `{id}` for `:id(…)`, and a regular expression under `pattern`",
+        );
     }
     Some(path)
 }
 
-fn host(field: &Field<'_>) -> Option<HostPattern> {
+fn host(field: &Field<'_>, severity: Severity) -> Option<HostPattern> {
     field.has_pattern("^[^:/ ]+$");
     let host = field.parsed("a host like `shop.example` or `*.example`, without a port", BECAUSE)?;
     if field.text()?.starts_with('.') {
-        warn_of_foreign_pattern(field, "write `*.example` for `.example`, in a list with `example`");
+        report_foreign_pattern(field, severity, "write `*.example` for `.example`, in a list with `example`");
     }
     Some(host)
 }
 
-fn warn_of_foreign_pattern(field: &Field<'_>, remedy: &str) {
+fn report_foreign_pattern(field: &Field<'_>, severity: Severity, remedy: &str) {
     field
-        .warn("is a pattern of another program, and is taken as plain text")
+        .report(severity, "is a pattern of another program, and is taken as plain text")
         .accepted("`*.` before a host, and `{name}` or `/**` in a path")
         .because("no usual request takes the route, or meets its guards")
         .remedy(remedy);
 }
 
-/// Warns of a character that a pattern has only in another spelling than the readings of a path.
-fn warn_of_spelling(field: &Field<'_>, pattern: &str) {
+/// Reports a character that a pattern has only in another spelling than the readings of a path.
+fn check_spelling(field: &Field<'_>, pattern: &str, severity: Severity) {
     let encoded = pattern.split('%').skip(1).filter_map(|it| u8::from_str_radix(it.get(..2)?, 16).ok());
     let escaped =
         pattern.split('\\').skip(1).filter_map(|it| it.bytes().next().filter(|it| b"|[]{}^".contains(it)));
@@ -221,7 +272,7 @@ fn warn_of_spelling(field: &Field<'_>, pattern: &str) {
     };
     if let Some(missing) = encoded.chain(escaped).map(usual).find(|it| !pattern.contains(it)) {
         field
-            .warn(format!("lacks the spelling `{missing}`"))
+            .report(severity, format!("lacks the spelling `{missing}`"))
             .accepted("a pattern that also has the usual spelling of each character")
             .because(
                 "other spellings of a path are compared in that form; they would miss the guards, or get 404",
@@ -232,7 +283,7 @@ fn warn_of_spelling(field: &Field<'_>, pattern: &str) {
 
 /// Checks a method. Methods are case-sensitive (RFC 9110 §9.1). Standard methods in lower case are accepted and
 /// converted.
-fn method(field: &Field<'_>) -> Option<Method> {
+fn method(field: &Field<'_>, severity: Severity) -> Option<Method> {
     let method: Method = field.parsed("a method like `GET`", BECAUSE)?;
     if method == Method::CONNECT {
         field
@@ -245,7 +296,7 @@ fn method(field: &Field<'_>) -> Option<Method> {
     let upper_case = method.as_str().to_ascii_uppercase();
     if upper_case.contains(['|', '*']) || ["ANY", "ALL"].contains(&upper_case.as_str()) {
         field
-            .warn(format!("`{}` is taken as the name of one method", echo(method.as_str())))
+            .report(severity, format!("`{}` is taken as the name of one method", echo(method.as_str())))
             .accepted("one method, like `POST`")
             .because("no usual request takes the route, or meets its guards")
             .remedy("write a list like `[GET, HEAD]`, or take `method` out for all");
@@ -269,7 +320,7 @@ fn method(field: &Field<'_>) -> Option<Method> {
         return Some(known);
     }
     field
-        .warn(format!("`{}` is not in capitals", echo(method.as_str())))
+        .report(severity, format!("`{}` is not in capitals", echo(method.as_str())))
         .accepted(format!("`{}`, if clients send that", echo(&upper_case)))
         .because("methods are told apart by their case, and usual ones are in capitals")
         .remedy(format!("write `{}`", echo(&upper_case)));

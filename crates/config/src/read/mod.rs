@@ -114,7 +114,7 @@ fn settings(text: &str, environment: Environment<'_>, report: &Report) -> Option
         return None;
     }
     let mut tree = tree::parse(text, report)?;
-    variables::replace(&mut tree, environment, crate::Severity::Warning, report);
+    variables::replace(&mut tree, environment, report);
     if sources::is_server_list(&tree) {
         Field::root(report, &tree)
             .refuse("this is a list of backends, and no configuration of a process")
@@ -234,9 +234,6 @@ fn proxy(root: &Section<'_>, environment: Environment<'_>) -> Option<Config> {
     routes::check_reads(root, cluster.as_ref(), &routing);
     client_auth::guard_routes(root, &mut routing);
     access_rules::check_rules(&rule_items, &routing);
-    if pools.values().any(|pool| pool.redis.is_some()) {
-        access_rules::warn_of_redis(&rule_items, &routing, &edge);
-    }
     access_rules::check_routes(&route_items, &routing);
     edge::default_health_path(&mut edge, &routing.routes);
     checks::check_common(root, &network, &admin, &edge, &routing);

@@ -67,6 +67,13 @@ fn pool(field: &Field<'_>, general: &RoutingOptions, network: &Network) -> Optio
     };
     let mut routing = general.clone();
     routing::read_of_pool(&section, &mut routing);
+    if general.upstream.tls.is_some() && !section.has("upstream", "tls") {
+        field
+            .refuse("has no `upstream.tls`, and the top of the file has one")
+            .accepted("`upstream.tls` in each pool of such a file: a mapping, or `false`")
+            .because("a pool does not inherit that setting, so its requests would leave in clear text")
+            .remedy("write `upstream: { tls: { ca: FILE } }` into the pool, or `upstream: { tls: false }`");
+    }
     let cluster = cluster::of_servers(&section);
     let backends = match source {
         Some(source) => Some(BackendSettings::new(source)),
@@ -230,6 +237,8 @@ pub(super) fn check_redis(
     edge: &EdgeOptions,
     (routing, tables): (&RoutingOptions, &BTreeMap<String, TableSettings>),
 ) {
+    let entries = root.field("pools").filter(Field::is_mapping).map(|it| it.entries(POOLS_MAX, POOL_LINES));
+    let entries = entries.unwrap_or_default();
     for (name, pool) in pools {
         let Some(options) = &mut pool.redis else { continue };
         options.drain_time = edge.drain_time;
@@ -249,11 +258,8 @@ pub(super) fn check_redis(
             .because("routes and tables are for HTTP, and clients of Redis come to `redis.listen`")
             .remedy("name another pool");
         }
-        if !options.has_tls && edge.client_tls.as_ref().is_some_and(|clients| clients.is_required) {
-            root.warn_in("pools", name, "its clients need no certificate, because `redis.tls` is not set")
-                .accepted("`tls: true` in `redis`")
-                .because("`edge.client_tls` holds only for listeners with TLS")
-                .remedy("add `tls: true`");
+        if let Some(entry) = entries.iter().find(|entry| entry.name.text() == Some(name)) {
+            redis::guard(&entry.value, options, edge, routing);
         }
         if options.has_tls && !root.has("", "tls") {
             root.refuse_in("pools", name, "`redis.tls` is set, and the file has no certificates")

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ringway_backends::{BackendAddress, BackendSettings, Probe, Source};
-use ringway_proxy::edge::ADDRESSES_MAX;
+use ringway_proxy::edge::{ADDRESSES_MAX, EdgeOptions};
+use ringway_proxy::{AccessRule, RequestMatch, RoutingOptions};
 use ringway_redis::{DATABASES, KeyHash, Login, Password, PasswordSetting, RedisOptions, SLOTS, WhenDown};
 use ringway_topology::{ClusterSettings, NodeId, ZoneName};
 
@@ -20,13 +21,14 @@ const ITEMS_MAX: usize = 256;
 const PASSWORDS_MAX: usize = 8;
 const MIB: u64 = 1 << 20;
 
-const KEYS: [&str; 20] = [
+const KEYS: [&str; 21] = [
     "listen",
     "read_listen",
     "cluster_listen",
     "tls",
     "advertise",
     "users",
+    "needs_password",
     "user",
     "password",
     "hash",
@@ -197,13 +199,58 @@ fn logins(section: &Section<'_>, options: &mut RedisOptions) {
     }
     options.login = login("password", user, PasswordSetting::Servers);
     options.sentinel_login = login("sentinel_password", None, PasswordSetting::Sentinels);
+    let because = "`false` lets other machines read and delete all keys without a password";
+    section.flag("needs_password", &mut options.needs_password, because);
+    if !options.needs_password && !options.users.is_empty() {
+        section
+            .refuse("needs_password", "is `false` beside `users`")
+            .accepted("one of the two")
+            .because("with `users`, every client must log in")
+            .remedy("take the line out");
+    }
+}
+
+/// Gives a pool the address lists and the demand for a certificate that hold for all clients of the proxy.
+pub(super) fn guard(
+    pool: &Field<'_>,
+    options: &mut RedisOptions,
+    edge: &EdgeOptions,
+    routing: &RoutingOptions,
+) {
+    let Some(section) = pool.checked_section("redis") else { return };
+    let for_all = || routing.access_rules.iter().filter(|rule| rule.requests == RequestMatch::default());
+    for door in routing.front_door.iter().cloned().chain(for_all().map(AccessRule::address_lists)) {
+        options.allow.extend(door.allow);
+        options.deny.extend(door.deny);
+    }
+    let is_required = edge.client_tls.as_ref().is_some_and(|clients| clients.is_required);
+    if is_required && options.has_tls {
+        options.needs_password = false;
+    } else if is_required && section.field("tls").is_none() {
+        section
+            .refuse("tls", "is missing, so these clients need no certificate")
+            .accepted("`true` or `false`, beside `edge.client_tls`")
+            .because("`edge.client_tls` holds only for listeners with TLS")
+            .remedy("write `tls: true`, or `tls: false` for clients without certificates");
+    } else if options.users.is_empty() && for_all().any(|rule| rule.requires_certificate) {
+        section
+            .refuse("users", "is missing, and the rule that demands a certificate does not hold for Redis")
+            .accepted("`users`, or `tls: true` with `edge.client_tls.required: true`")
+            .because("rules ask only clients of HTTP for a certificate")
+            .remedy("write `users: { default: { file: PATH } }`, with a password in that file");
+    }
     let exposed = options.addresses().into_iter().find(|address| !address.ip().is_loopback());
-    if let Some(address) = exposed.filter(|_| users.is_none_or(|users| users.is_empty())) {
+    if let Some(address) = exposed
+        && options.needs_password
+        && options.users.is_empty()
+    {
         section
             .warn("listen", format!("`{address}` is not loopback, and there are no `users`"))
             .accepted("`users` with passwords, or a loopback address")
-            .because("every client that can connect there can read and delete all keys")
-            .remedy("write `users: { default: { file: PATH } }`, with a password in that file");
+            .because("clients on other machines get `DENIED`")
+            .remedy(
+                "write `users: { default: { file: PATH } }`, or `needs_password: false` behind a firewall",
+            );
     }
 }
 

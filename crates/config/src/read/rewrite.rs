@@ -1,6 +1,6 @@
 //! `rewrite:` of a route: the path that its backends get.
 
-use ringway_proxy::{PassedGuard, PathRewrite, RouteMatch, RoutingOptions};
+use ringway_proxy::{PassedGuard, PathRewrite, PathTemplate, RouteMatch, RoutingOptions};
 
 use crate::problem::echo;
 use crate::section::{Field, Section};
@@ -30,7 +30,18 @@ pub(super) fn read(
 /// Refuses a rewrite that leads to a guarded path. `items` are the routes in the file.
 pub(super) fn check_guards(items: &[Field<'_>], options: &RoutingOptions) {
     for PassedGuard { route, guard, example } in options.passed_guards() {
-        let guard = format!("routes[{guard}], `{}`,", echo(&options.routes[guard].name));
+        let guarded = &options.routes[guard];
+        let has_unknown_paths = guarded.matching.path.as_ref().is_some_and(PathTemplate::has_pattern)
+            && options.policies.get(&guarded.name).is_some_and(|policy| policy.rewrite.is_some());
+        let guard = format!("routes[{guard}], `{}`,", echo(&guarded.name));
+        if has_unknown_paths && example.is_none() {
+            items[route]
+                .refuse(format!("`rewrite` may lead to a path that {guard} guards"))
+                .accepted("guards in routes without both `pattern` and `rewrite`")
+                .because("the backend's paths of such a route are unknown, so its guard cannot hold for another rewrite")
+                .remedy("move that guard to `front_door.rules`, with the backend's path as `match`");
+            continue;
+        }
         let (problem, because) = match example.map(|(sent, result)| (echo(&sent), echo(&result))) {
             Some((sent, result)) => (
                 items[route]
@@ -39,7 +50,7 @@ pub(super) fn check_guards(items: &[Field<'_>], options: &RoutingOptions) {
             ),
             None => (
                 items[route].warn(format!("`rewrite` may lead to a path that {guard} guards")),
-                "with a pattern, that cannot be decided in advance",
+                "the guard then refuses these requests, too",
             ),
         };
         problem.accepted("a rewrite that leads only to open paths").because(because).remedy(

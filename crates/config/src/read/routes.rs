@@ -7,14 +7,14 @@ use http::Method;
 use ringway_proxy::edge::EdgeOptions;
 use ringway_proxy::options::ROUTES_MAX;
 use ringway_proxy::{
-    HostPattern, KeySource, PathTemplate, ReadConsistency, RouteConditions, RouteMatch, RouteOptions,
-    RoutePolicy, RoutingOptions,
+    FrontDoor, HostPattern, KeySource, PathTemplate, ReadConsistency, RouteConditions, RouteMatch,
+    RouteOptions, RoutePolicy, RoutingOptions,
 };
 use ringway_topology::{ClusterSettings, Ownership, ProxyRing};
 
-use super::matching::MatchReader;
+use super::matching::{MatchReader, MatchUse};
 use super::{front_door, key, key_of_former_proxy, other_server, policy, pools, rewrite, tables};
-use crate::problem::echo;
+use crate::problem::{Severity, echo};
 use crate::section::{Field, Section};
 use crate::settings::PoolSettings;
 
@@ -116,7 +116,8 @@ fn route(
     } else if let Some(pool) = section.field("pool") {
         policy.get_or_insert_default().pool = Some(pools::named(&pool, root)?);
     }
-    let (matching, conditions) = matches.read(&section).unzip();
+    let usage = if front_door::has_guard(&section) { MatchUse::GuardedRoute } else { MatchUse::Route };
+    let (matching, conditions) = matches.read(&section, usage).unzip();
     let path = matching.as_ref().and_then(|matching| matching.path.as_ref());
     if let Some(door) = front_door::of_route(&section, path, options.front_door.as_ref()) {
         policy.get_or_insert_default().front_door = Some(door);
@@ -302,10 +303,19 @@ fn check_against_earlier(
             return;
         }
         if covers(&other.matching, &route.matching) && conditions(other).cover(&conditions(route)) {
-            item.warn(format!("no request gets here: routes[{index}], `{}`, takes them all", other_name()))
-                .accepted("narrower routes before wider ones")
-                .because("the first route that matches wins")
-                .remedy(format!("move it before routes[{index}]"));
+            let door = options.policies.get(&route.name).and_then(|policy| policy.front_door.as_ref());
+            // A guard holds for a wider route, too. With the same `match`, only one of the two routes can be meant.
+            let is_in_doubt = door.is_some_and(FrontDoor::has_guard)
+                && covers(&route.matching, &other.matching)
+                && conditions(route).cover(&conditions(other));
+            let severity = if is_in_doubt { Severity::Error } else { Severity::Warning };
+            item.report(
+                severity,
+                format!("no request gets here: routes[{index}], `{}`, takes them all", other_name()),
+            )
+            .accepted("narrower routes before wider ones")
+            .because("the first route that matches wins")
+            .remedy(format!("move it before routes[{index}]"));
             return;
         }
     }

@@ -137,7 +137,8 @@ pub(super) fn upstream_rows() -> Row<UpstreamOptions> {
                   and that is sent as SNI; `{id}` stands for the backend's name. Default: the host in the list, \
                   otherwise its IP address. A name with `spiffe://` must be the certificate's only URI. Changed \
                   files are in use within 20 s. Default none: \
-                  connections in the clear; `tls: {}` has all defaults.")
+                  connections in the clear, as with `false`; `tls: {}` has all defaults. If it is set here, each \
+                  pool must have its own.")
             .example(r#"{ ca: ./ca.pem, certificate: ./client.pem, key: ./client.key, name: "{id}.nodes.example" }"#)
             .commented_out(),
     ];
@@ -281,9 +282,9 @@ fn headers(root: &Section<'_>, options: &mut RoutingOptions) {
         section.parsed("client_address", "the name of a header, like `X-Forwarded-For`", because);
     if options.headers.client_field.is_some() && !root.has("", "trusted") {
         section
-            .warn("client_address", "has no effect without `trusted`")
+            .refuse("client_address", "has no effect without `trusted`")
             .accepted("`trusted` with the addresses of the proxies in front")
-            .because("a client cannot name its own address")
+            .because("address lists and rate limits would judge the proxy in front, and not its clients")
             .remedy("add `trusted`");
     }
 }

@@ -6,7 +6,7 @@ use super::secrets::{certificate_pair, pem_file};
 use crate::problem::echo;
 use crate::section::Section;
 
-/// Reads the section. Returns `None` if the section is missing or invalid.
+/// Reads the section. Returns `None` if the section is missing, `false` or invalid.
 pub(super) fn read(upstream: &Section<'_>) -> Option<UpstreamTls> {
     if upstream.is_left_empty("tls") {
         upstream
@@ -17,6 +17,9 @@ pub(super) fn read(upstream: &Section<'_>) -> Option<UpstreamTls> {
         return None;
     }
     let field = upstream.field("tls")?;
+    if !field.is_mapping() && !field.is_list() && matches!(field.text()?, "false" | "False" | "FALSE") {
+        return None;
+    }
     let section = field.section(&["ca", "certificate", "key", "name"])?;
     let accepted = "a PEM file with the certificates of one or more authorities";
     let ca = section.field("ca").map(|field| pem_file(&field, accepted, tls::check_authorities));

@@ -195,7 +195,7 @@ routes:
 #   response: { remove: [Server] }
 #   # Up to 1024 access rules. Each has `match` like a route, `except` with one such section or up to 64, and any of
 #   # `allow`, `deny` and `certificate: required`. All that fit a request apply; see docs/guide/access-rules.md.
-#   # Default none.
+#   # `match.path` ignores case and a final `/` here. Default none.
 #   rules: [{ match: { path: "/admin/**" }, except: { path: /admin/login }, allow: [10.0.0.0/8] }]
 #   # Only clients with these addresses are served. Default: all.
 #   allow: [10.0.0.0/8]

@@ -8,7 +8,7 @@ use saphyr_parser::ScalarStyle;
 
 use super::{Field, NamedEntry, ProblemBuilder, Section};
 use crate::colon::MissingColon;
-use crate::problem::{Problem, Report, echo};
+use crate::problem::{Problem, Report, Severity, echo};
 use crate::schema::{Recording, Shape};
 use crate::short_forms::{as_block, scalar};
 use crate::tree::{Entry, Kind, Node};
@@ -292,6 +292,12 @@ impl<'t> Field<'t> {
     /// Reports an error at this value.
     pub(crate) fn refuse(&self, message: impl Into<String>) -> ProblemBuilder<'t> {
         ProblemBuilder { report: self.report, problem: Some(Problem::error(self.at, &self.path, message)) }
+    }
+
+    /// Reports an error or a warning at this value.
+    pub(crate) fn report(&self, severity: Severity, message: impl Into<String>) -> ProblemBuilder<'t> {
+        let problem = Problem { severity, ..Problem::error(self.at, &self.path, message) };
+        ProblemBuilder { report: self.report, problem: Some(problem) }
     }
 
     /// Reports a warning at this value.

@@ -56,7 +56,7 @@ fn preflight_that_only_names_a_secret_header_meets_the_guards_of_the_next_routes
 }
 
 #[test]
-fn condition_does_not_see_a_header_that_the_front_door_removes() {
+fn condition_for_a_header_that_the_front_door_removes_is_refused() {
     for door in [
         "front_door: { request: { remove: [X-From] }, rules: [RULE] }",
         "front_door: { request: { set: { X-From: '{certificate}' } }, rules: [RULE] }",
@@ -64,14 +64,9 @@ fn condition_does_not_see_a_header_that_the_front_door_removes() {
         let rule = "{ match: { path: /rule }, except: { headers: { X-From: k7 } }, allow: [10.0.0.1] }";
         let routes =
             "routes: [{ match: { path: /rule }, pool: a }, { match: { headers: { X-From: k7 } }, pool: a }]";
-        let site = Site::load(&format!("{}\n{routes}", door.replace("RULE", rule))).unwrap();
-        assert_eq!(["GET /rule", "GET /"].map(|line| status(&site, line, &[("x-from", "k7")])), [403, 404]);
-        assert_eq!(
-            site.warnings.concat().matches("never sees that header").count(),
-            2,
-            "{:?}",
-            site.warnings
-        );
+        let problems = Site::load(&format!("{}\n{routes}", door.replace("RULE", rule))).err().unwrap();
+        assert_eq!(problems.matches("error: ").count(), 2, "{problems}");
+        assert_eq!(problems.matches("never sees that header").count(), 2, "{problems}");
     }
 }
 
@@ -87,59 +82,108 @@ fn demand_for_a_certificate_holds_behind_a_rewrite() {
 }
 
 #[test]
-fn earlier_route_gets_a_warning_unless_it_is_inside_apart_or_guarded_alike() {
-    for (earlier, is_warned) in [
-        ("{ match: { headers: { X-Canary: '1' } }, pool: b }", true),
-        (r"{ match: { pattern: '\.json$' }, pool: a }", true),
-        ("{ match: { path: '/{tenant}/users' }, pool: a }", true),
-        ("{ match: { path: /admin/login, ignore_case: true }, pool: a }", true),
-        ("{ match: { method: HEAD }, pool: a, allow: [10.0.0.0/7] }", true),
-        ("{ match: { method: HEAD }, pool: a, allow: [10.1.0.0/16] }", false),
-        ("{ match: { path: /admin/login, ignore_final_slash: true }, pool: a }", false),
-        (r"{ match: { pattern: '^/admin/static/.*\.css$' }, pool: b }", false),
-        ("{ match: { pattern: '^/(shop|administration)/' }, pool: b }", false),
-        ("{ match: { query: { debug: true } }, answer: { status: 404 } }", false),
-        (
-            "{ match: { path: '/admin/**', query: { a: true } }, pool: b, allow: [10.0.0.0/8] },
-             { match: { query: { a: true } }, pool: b }",
-            false,
-        ),
+fn earlier_route_frees_its_requests_from_a_guard_only_if_it_lies_inside() {
+    for (earlier, line, expected) in [
+        ("headers: { X-Canary: '1' }", "GET /admin/users", 403),
+        ("headers: { X-Canary: '1' }", "GET /shop", 200),
+        (r"pattern: '\.json$'", "GET /admin/users.json", 403),
+        ("path: '/{tenant}/users'", "GET /admin/users", 403),
+        ("method: HEAD", "HEAD /admin/users", 403),
+        ("path: '/**'", "GET /admin/users", 403),
+        ("pattern: '^/admin(/|$)'", "GET /admin/users", 403),
+        ("path: /admin/login, ignore_case: true", "GET /Admin/login", 200),
+        ("path: /admin/login", "GET /admin/login", 200),
+        (r"pattern: '^/admin/static/.*\.css$'", "GET /admin/static/a.css", 200),
     ] {
-        let site = Site::load(&format!("routes: [{earlier}, {ADMIN}]")).unwrap();
-        assert_eq!(
-            site.warnings.concat().contains("passes the `allow`"),
-            is_warned,
-            "{earlier}: {:?}",
-            site.warnings
-        );
+        let site = Site::load(&format!("routes: [{{ match: {{ {earlier} }}, pool: b }}, {ADMIN}]")).unwrap();
+        assert_eq!(status(&site, line, &[("x-canary", "1")]), expected, "{earlier}: {line}");
     }
 }
 
 #[test]
-fn limit_or_header_that_an_earlier_route_lacks_gets_a_warning() {
-    for guard in ["rate_limit: { requests: 5 }", "body_max: 1KB", "request: { remove: [X-User] }"] {
-        let overlaps = |own: &str| {
-            let earlier = format!("{{ match: {{ query: {{ room: true }} }}, pool: b, {own} }}");
-            let text = format!("routes: [{earlier}, {{ match: {{ path: /login }}, pool: a, {guard} }}]");
-            Site::load(&text).unwrap().routing.guard_overlaps().len()
-        };
-        assert_eq!([overlaps(""), overlaps(guard)], [1, 0], "{guard}");
+fn limit_holds_for_an_earlier_route_and_a_redirect_does_not() {
+    for (later, expected) in
+        [("pool: a, body_max: 1KB", 413), ("answer: { status: 404 }", 404), ("answer: { status: 304 }", 200)]
+    {
+        let earlier = "{ match: { query: { room: true } }, pool: b }";
+        let site =
+            Site::load(&format!("routes: [{earlier}, {{ match: {{ path: /login }}, {later} }}]")).unwrap();
+        assert_eq!(status(&site, "POST /login?room=1", &[("content-length", "2000")]), expected, "{later}");
     }
 }
 
 #[test]
-fn printed_rule_keeps_the_exceptions_and_hides_values() {
-    let routes = format!(
-        "{{ match: {{ path: /admin/login }}, pool: a }}, {{ match: {{ path: /admin/hook, query: {{ token: s3cret }} }}, pool: a }},
-         {{ match: {{ headers: {{ X-Canary: '1' }} }}, pool: b }}, {ADMIN}"
+fn guard_holds_in_any_case_and_with_a_final_or_a_decoded_slash_and_an_exception_does_not() {
+    let in_route = "routes: [{ match: { path: /a/open }, pool: a }, \
+                    { match: { path: ['/a/{b}', /c%2Fd] }, pool: a, allow: [10.0.0.0/8] }, { pool: a }]";
+    let rule = "{ match: { path: ['/a/{b}', /c%2Fd] }, except: { path: /a/open }, allow: [10.0.0.0/8] }";
+    for site in [Site::load(in_route).unwrap(), with_rules(rule, "{ pool: a }").unwrap()] {
+        let lines =
+            ["GET /A/x", "GET /a/x/", "GET /c/d", "GET /a/OPEN", "GET /a/open/", "GET /a/open", "GET /b"];
+        assert_eq!(lines.map(|line| status(&site, line, &[])), [403, 403, 403, 403, 403, 200, 200]);
+    }
+    let site = with_rules("{ match: { path: /a, ignore_case: false }, allow: [10.0.0.0/8] }", "{ pool: a }")
+        .unwrap();
+    assert_eq!(["GET /a", "GET /A"].map(|line| status(&site, line, &[])), [403, 200]);
+}
+
+#[test]
+fn compiled_rule_is_printed_with_its_exceptions_and_without_their_values() {
+    let hook = "{ match: { path: /admin/hook, query: { token: s3cret } }, pool: a }";
+    let site =
+        Site::load(&format!("routes: [{hook}, {{ match: {{ method: GET }}, pool: b }}, {ADMIN}]")).unwrap();
+    let uri = &http::Uri::from_static("/admin/users");
+    let head = crate::RoutingHead { method: &http::Method::GET, uri, headers: &http::HeaderMap::new() };
+    let verdict =
+        site.routing.judge_sample((head, crate::Bytes::new()), crate::SampleClient::default(), 8080);
+    assert_eq!(
+        verdict.for_some_addresses.unwrap().rule.unwrap(),
+        "{ match: { path: '/admin/**', ignore_case: true, ignore_final_slash: true }, \
+         except: [{ path: '/admin/hook', query: { 'token': [hidden] } }], allow: ['10.0.0.0/8'] }"
     );
-    let overlaps = Site::load(&format!("routes: [{routes}]")).unwrap().routing.guard_overlaps();
-    let rule = overlaps[0].rule.as_ref().unwrap();
-    assert!(!rule.contains("s3cret"), "{rule}");
-    let site = with_rules(&rule.replace("[copy the value from the route]", "s3cret"), &routes).unwrap();
-    assert_eq!(site.warnings, [""; 0]);
-    let lines = ["GET /admin/users", "GET /admin/login", "GET /admin/hook?token=s3cret", "GET /shop"];
-    assert_eq!(lines.map(|line| status(&site, line, &[("x-canary", "1")])), [403, 200, 200, 200]);
+}
+
+#[test]
+fn match_that_fits_no_usual_request_is_refused_for_a_guard_and_only_a_warning_elsewhere() {
+    for flawed in [
+        "method: 'GET|POST'",
+        "method: ANY",
+        "method: purge",
+        "port: 81",
+        "host: .example",
+        "path: '/(a|b)'",
+        "pattern: '^/%61'",
+    ] {
+        assert!(
+            !Site::load(&format!("routes: [{{ match: {{ {flawed} }}, pool: a }}]"))
+                .unwrap()
+                .warnings
+                .is_empty()
+        );
+        assert!(
+            with_rules(&format!("{{ match: {{ {flawed} }}, allow: [10.0.0.1] }}"), "{ pool: a }").is_err(),
+            "{flawed}"
+        );
+        for guard in ["allow: [10.0.0.1]", "rate_limit: { requests: 1 }", "request: { remove: [X-User] }"] {
+            let text = format!("routes: [{{ match: {{ {flawed} }}, pool: a, {guard} }}]");
+            assert!(Site::load(&text).is_err(), "{text}");
+        }
+    }
+}
+
+#[test]
+fn guard_in_doubt_or_with_an_empty_variable_is_refused() {
+    let pattern = "{ match: { pattern: '^/in/(?<r>q+)$' }, rewrite: '/{r}', pool: a, allow: [10.0.0.1] }";
+    for (sections, message) in [
+        ("routes: [{ pool: a, allow: '${NO_SUCH_LIST:-}' }]".to_owned(), "allow: has no value"),
+        ("front_door: { allow: }\nroutes: [{ pool: a }]".to_owned(), "allow: has no value"),
+        (format!("routes: [{{ name: open, match: {{ path: '/admin/**' }}, pool: a }}, {ADMIN}]"), "no request gets here"),
+        (format!("routes: [{pattern}, {{ match: {{ pattern: '^/out/(?<r>[0-9]+)$' }}, rewrite: '/{{r}}', pool: a }}]"), "move that guard"),
+        ("front_door: { rules: [{ except: { path: /a, host: }, allow: [10.0.0.1] }] }\nroutes: [{ pool: a }]".to_owned(), "host: has no value"),
+    ] {
+        let problems = Site::load(&sections).err().expect(&sections);
+        assert!(problems.contains(message), "{problems}");
+    }
 }
 
 #[test]
@@ -161,7 +205,10 @@ fn rule_without_an_effect_is_named() {
         (format!("{{ match: {{ host: a }}, except: {{ host: b }}, {ALLOW} }}"), "except[0] lies outside"),
         (format!("{{ {admin}, except: {{ pattern: '^/a' }}, {ALLOW} }}"), "fits every request"),
         (format!("{{ match: {{ path: /admin/ }}, {ALLOW} }}"), "write `/admin/**`"),
-        (format!("{{ match: {{ path: /a%2Fb }}, {ALLOW} }}"), "does not guard the same path"),
+        (
+            format!("{{ {admin}, except: {{ path: '/admin/**' }}, {ALLOW} }}"),
+            "error: front_door.rules[0]: except[0] fits",
+        ),
         (
             format!("{{ {admin}, {ALLOW} }}, {{ match: {{ path: /admin/hook }}, allow: [192.0.2.1] }}"),
             "rules[1]: admits no client, together with rules[0]",
@@ -185,52 +232,21 @@ fn rule_for_a_port_also_holds_at_the_unix_socket() {
 }
 
 #[test]
-fn rule_ends_a_warning_only_if_its_exceptions_leave_the_guard_shut() {
-    let canary = "{ match: { headers: { X-Canary: '1' } }, pool: b }";
-    let routes = format!("{{ match: {{ path: /admin/login }}, pool: a }}, {canary}, {ADMIN}");
-    for (except, is_warned) in [
-        ("path: /shop", false),
-        ("path: /admin/login", false),
-        ("path: /admin/users", true),
-        ("method: GET", true),
-        ("pattern: '^/a'", true),
-        ("host: www.example", true),
+fn lists_for_all_clients_hold_for_redis() {
+    for (door, list_count) in [
+        ("allow: [10.0.0.0/8]", 1),
+        ("rules: [{ except: { path: /a }, allow: [10.0.0.0/8] }], allow: [10.1.0.0/16]", 2),
+        ("rules: [{ match: { path: /a }, allow: [10.0.0.0/8] }]", 0),
     ] {
-        let site =
-            with_rules(&format!("{{ except: {{ {except} }}, allow: [10.0.0.0/8] }}"), &routes).unwrap();
-        assert_eq!(site.warnings.concat().contains("passes the `allow`"), is_warned, "{except}");
-    }
-}
-
-#[test]
-fn remedy_names_what_the_rule_closes_and_offers_the_exception() {
-    let routes = "{ match: { path: '/.well-known/**' }, pool: b }, { match: { host: a }, pool: a, allow: [10.0.0.0/8] }";
-    let overlaps = Site::load(&format!("routes: [{routes}]")).unwrap().routing.guard_overlaps();
-    let offer = "{ path: '/.well-known/**' }";
-    assert!(overlaps[0].remedy.contains(&format!("add `{offer}` to the rule's `except`")), "{overlaps:?}");
-    let rule = overlaps[0].rule.as_ref().unwrap().replace("allow:", &format!("except: {offer}, allow:"));
-    let site = with_rules(&rule, routes).unwrap();
-    assert_eq!((status(&site, "GET /.well-known/a", &[("host", "a")]), site.warnings.len()), (200, 0));
-
-    let blog = "{ match: { path: '/blog/{rest...}' }, rewrite: '/{rest}', pool: b }";
-    let site =
-        Site::load(&format!("routes: [{blog}, {{ match: {{ method: PUT }}, pool: a }}, {ADMIN}]")).unwrap();
-    assert!(site.warnings.concat().contains("rewrites to its paths, as by routes[0]"), "{:?}", site.warnings);
-}
-
-#[test]
-fn rule_for_all_clients_gets_a_warning_beside_redis() {
-    let warnings = |rule: &str| {
         let text = format!(
             "pools: {{ a: ['127.0.0.1:1'], r: {{ list: ['127.0.0.1:2'], redis: {{ listen: '127.0.0.1:3' }} }} }}\n\
-             front_door: {{ rules: [{{ {rule} allow: [10.0.0.0/8] }}] }}\nroutes: [{{ pool: a }}]"
+             front_door: {{ {door} }}\nroutes: [{{ pool: a }}]"
         );
-        format!("{:?}", ringway_config::load_str("site.yaml", &text).unwrap().warnings)
-    };
-    assert_eq!(
-        ["", "match: { path: /a },"].map(|it| warnings(it).contains("clients of Redis")),
-        [true, false]
-    );
+        let crate::Config::Proxy(config) = crate::load_str("site.yaml", &text).unwrap().config else {
+            panic!("{text}")
+        };
+        assert_eq!(config.pools["r"].redis.as_ref().unwrap().allow.len(), list_count, "{door}");
+    }
 }
 
 #[test]
@@ -266,14 +282,11 @@ fn page_or_redirect_swallows_no_path_whose_first_segment_could_be_a_host() {
 }
 
 #[test]
-fn rewriting_route_stays_open_by_an_exception_for_both_its_paths() {
-    let routes = "{ match: { path: '/api/{r...}' }, rewrite: '/v1/{r}', pool: b }, \
-                  { match: { host: a }, pool: a, allow: [10.0.0.0/8] }";
-    let warning = Site::load(&format!("routes: [{routes}]")).unwrap().warnings.concat();
-    assert!(warning.contains("and also the paths that its `rewrite` gives"), "{warning}");
-    let rule = "{ match: { host: a }, except: { path: ['/api/{r...}', '/v1/**'] }, allow: [10.0.0.0/8] }";
-    let site = with_rules(rule, routes).unwrap();
-    assert_eq!(["GET /api/x", "GET /v1/x"].map(|line| status(&site, line, &[("host", "a")])), [200, 403]);
+fn preflight_without_credentials_passes_a_guard_for_their_absence() {
+    let guard = "{ match: { headers: { Authorization: false } }, answer: { status: 401 } }";
+    let site = Site::load(&format!("routes: [{guard}, {{ pool: a }}]")).unwrap();
+    let preflight = [("origin", "https://a"), ("access-control-request-method", "GET")];
+    assert_eq!([status(&site, "OPTIONS /", &preflight), status(&site, "GET /", &[])], [200, 401]);
 }
 
 #[test]
@@ -282,4 +295,17 @@ fn guard_in_a_route_holds_for_a_parameter_that_ends_at_a_semicolon() {
     let site = Site::load(&format!("routes: [{guarded}, {{ pool: a }}]")).unwrap();
     let lines = ["GET /?action=delete;action=view", "GET /?a=1;action=delete", "GET /?a=1;action=view"];
     assert_eq!(lines.map(|line| status(&site, line, &[])), [403, 403, 200]);
+}
+
+#[test]
+fn request_is_refused_if_the_rules_of_two_readings_give_a_header_different_values() {
+    let site = Site::load(
+        "routes:
+           - { match: { path: '/admin/{page}' }, request: { set: { X-User: admin } }, pool: a }
+           - { match: { pattern: '[.]json$' }, pool: a }
+           - { request: { remove: [X-User] }, pool: a }",
+    )
+    .unwrap();
+    let lines = ["GET /admin/users.json", "GET /users.json", "GET /;a=b/admin/users.json"];
+    assert_eq!(lines.map(|line| status(&site, line, &[])), [200, 200, 400]);
 }

@@ -78,7 +78,7 @@ fn no_order_or_addition_of_routes_lets_a_request_pass_a_rule() {
             let in_yaml: Vec<_> = rules.iter().map(Rule::in_yaml).collect();
             let sections =
                 format!("front_door: {{ rules: [{}] }}\n{}", in_yaml.join(", "), routes_section(&routes));
-            let site = Site::load(&sections).unwrap();
+            let Some(site) = unless_in_doubt(&sections) else { break };
             for _ in 0..REQUESTS_PER_FILE / 2 {
                 let meaning = Meaning::random(rng);
                 let is_plain = one_in(rng, 3);
@@ -116,80 +116,64 @@ fn no_order_or_addition_of_routes_lets_a_request_pass_a_rule() {
 }
 
 #[test]
-fn request_gets_around_a_guard_in_a_route_only_by_a_nested_exception_or_with_a_warning() {
+fn no_order_or_addition_of_routes_lets_a_request_pass_a_guard_except_by_a_route_inside_it() {
     const GUARDS: [&str; 4] = [
         "pool: a, allow: [10.0.0.0/8]",
         "pool: b, deny: [203.0.113.0/24]",
         "pool: a, key: { certificate: uri }",
         "answer: { status: 403 }",
     ];
-    let mut by_exception = 0;
-    let mut with_warning = 0;
+    let random_route = |rng: &mut Rng| (Match::random(rng), one_in(rng, 3).then(|| pick(rng, &GUARDS)));
+    let mut refused_count = 0;
+    let mut freed_count = 0;
     for seed in 0..file_count() {
         let rng = &mut Rng::new(seed);
-        let mut matches: Vec<_> = (0..2 + rng.below(4)).map(|_| Match::random(rng)).collect();
-        matches.push(Match::default());
-        let guards: Vec<_> = matches.iter().map(|_| one_in(rng, 3).then(|| pick(rng, &GUARDS))).collect();
-        let route =
-            |(it, guard): (&Match, &Option<&str>)| format!("match: {it}, {}", guard.unwrap_or("pool: a"));
-        let mut routes: Vec<_> = matches.iter().zip(&guards).map(route).collect();
-        // A file needs a pool, even if all other routes have an answer.
-        routes.push("pool: a".to_owned());
-        let sections = routes_section(&routes);
-        // A rule may replace a warning. Its exceptions may then name only what an earlier route takes.
-        let rule = Rule { demand: GUARDS[0].trim_start_matches("pool: a, "), ..Rule::random(rng) };
-        let in_yaml = if one_in(rng, 2) { rule.in_yaml() } else { String::new() };
-        let site = Site::load(&format!("front_door: {{ rules: [{in_yaml}] }}\n{sections}")).unwrap();
-        let overlaps = site.routing.guard_overlaps();
-        assert!(overlaps.iter().all(|it| site.warnings.concat().contains(&it.remedy)));
-        for _ in 0..REQUESTS_PER_FILE {
-            let meaning = Meaning::random(rng);
-            let request = meaning.spelled(rng);
-            if site.decide(&request, STRANGER).status() != 200 {
+        let guarded = if one_in(rng, 3) { Match::default() } else { Match::random(rng) };
+        let mut routes = vec![(guarded, Some(pick(rng, &GUARDS))), (Match::random(rng), None)];
+        for _variant in 0..3 {
+            routes.push(random_route(rng));
+            shuffle(rng, &mut routes);
+            let text =
+                |(it, guard): &(Match, Option<&str>)| format!("match: {it}, {}", guard.unwrap_or("pool: a"));
+            // A file needs a pool, even if all other routes have an answer.
+            let last = "match: { pattern: '/' }, pool: a".to_owned();
+            let Some(site) =
+                unless_in_doubt(&routes_section(&Vec::from_iter(routes.iter().map(text).chain([last]))))
+            else {
                 continue;
-            }
-            let case = format!("seed {seed}: {request:?}\n{}", site.text);
-            let fitting: Vec<_> =
-                (0..matches.len()).filter(|at| matches[*at].fits(&meaning, meaning.path)).collect();
-            for guard in fitting.iter().copied().filter(|at| guards[*at].is_some()) {
-                let fits = |at: usize, it: &Meaning| matches[at].fits(it, it.path);
-                let names_a_route = |freed: &Match| {
-                    let opened: Vec<_> =
-                        Meaning::all().filter(|it| freed.fits(it, it.path) && fits(guard, it)).collect();
-                    !in_yaml.is_empty()
-                        && freed.fits(&meaning, meaning.path)
-                        && (0..guard).any(|earlier| opened.iter().all(|it| fits(earlier, it)))
-                };
-                let is_nested = Meaning::all().all(|it| !fits(fitting[0], &it) || fits(guard, &it));
-                if fitting[0] < guard && (is_nested || rule.exceptions.iter().any(names_a_route)) {
-                    by_exception += 1;
-                } else {
-                    assert!(
-                        overlaps.iter().any(|it| it.guard == guard && fitting[0] < guard),
-                        "r{guard}, {case}"
-                    );
-                    with_warning += 1;
+            };
+            for _ in 0..REQUESTS_PER_FILE / 2 {
+                let meaning = Meaning::random(rng);
+                let request = meaning.spelled(rng);
+                let fits = |at: usize, it: &Meaning| routes[at].0.fits(it, it.path);
+                let is_forwarded = site.decide(&request, STRANGER).status() == 200;
+                for guard in (0..routes.len()).filter(|at| routes[*at].1.is_some() && fits(*at, &meaning)) {
+                    let is_inside = |at: usize| Meaning::all().all(|it| !fits(at, &it) || fits(guard, &it));
+                    let is_freed = || (0..guard).any(|at| fits(at, &meaning) && is_inside(at));
+                    assert!(!is_forwarded || is_freed(), "r{guard}, seed {seed}: {request:?}\n{}", site.text);
+                    freed_count += u64::from(is_forwarded);
+                    refused_count += u64::from(!is_forwarded);
                 }
             }
         }
-        // The printed rule ends the warning, unless a value must be copied into it. Then the file is refused.
-        for overlap in &overlaps {
-            let rule = overlap.rule.as_ref().unwrap();
-            let mended = Site::load(&format!("front_door: {{ rules: [{rule}] }}\n{sections}"));
-            assert_eq!(mended.is_err(), rule.contains("copy the value"), "{rule}");
-            let Ok(mended) = mended else { continue };
-            assert!(
-                mended.routing.guard_overlaps().iter().all(|it| it.guard != overlap.guard),
-                "{}",
-                mended.text
-            );
-        }
     }
     println!(
-        "{} files: {by_exception} requests pass by an exception, {with_warning} with a warning",
+        "{} files in three orders each: {refused_count} requests are refused, {freed_count} freed",
         file_count()
     );
-    assert!(by_exception > file_count() / 10 && with_warning > file_count() / 10);
+    assert!(refused_count > file_count() && freed_count > file_count() / 10);
+}
+
+/// `None` if the file is refused, because one of its guards may not do what it is meant to.
+fn unless_in_doubt(sections: &str) -> Option<Site> {
+    match Site::load(sections) {
+        Err(problems)
+            if problems.contains("no request gets here") || problems.contains("fits every request") =>
+        {
+            None
+        }
+        result => Some(result.unwrap()),
+    }
 }
 
 #[test]
@@ -201,7 +185,9 @@ fn file_without_guards_serves_every_path_that_has_a_route_and_no_parent_segment(
         let rng = &mut Rng::new(seed);
         let routes: Vec<_> = (0..=rng.below(4)).map(|_| open_route(rng)).collect();
         let last = one_in(rng, 3).then(|| "answer: { status: 404 }".to_owned());
-        let site = Site::load(&routes_section(&[&routes[..], last.as_slice()].concat())).unwrap();
+        let Some(site) = unless_in_doubt(&routes_section(&[&routes[..], last.as_slice()].concat())) else {
+            continue;
+        };
         let without_last = Site::load(&routes_section(&routes)).unwrap();
         for _ in 0..REQUESTS_PER_FILE {
             let meaning = Meaning::random(rng);

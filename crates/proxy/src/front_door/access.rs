@@ -9,7 +9,9 @@ use ipnet::IpNet;
 use ringway_http::client::Client;
 use ringway_route::Reason;
 
-use super::{AccessRule, FrontDoor, HeaderChange, fit, rules};
+use super::cors::is_preflight;
+use super::rules::{Rule, RuleSource, Rules, has_own_guards, is_exempt};
+use super::{AccessRule, FrontDoor, HeaderChange, fit};
 use crate::key::{RoutingHead, Sender};
 use crate::match_index::MatchIndex;
 use crate::matching::{self, Conditions, RouteConditions, Routes};
@@ -25,21 +27,18 @@ pub(crate) struct AccessControl {
     pub(crate) conditions: Vec<Conditions>,
     /// [`matching::route_index`].
     pub(crate) route_index: Option<MatchIndex>,
-    /// [`rules::rule_index`].
-    pub(crate) rule_index: Option<MatchIndex>,
+    pub(crate) rules: Rules,
     /// The policy of each route, in the routes' order.
     pub(super) policies: Vec<RoutePolicy>,
     /// [`front_doors`].
-    doors: Vec<Option<FrontDoor>>,
+    doors: Vec<Option<Arc<FrontDoor>>>,
     pub(super) rewrite_guards: RewriteGuards,
     /// [`RoutingOptions::removed_headers`].
     pub(super) removed_headers: Vec<HeaderName>,
     /// The headers that rules depend on. Backends must not get them under another spelling.
     pub(super) headers_of_rules: Vec<HeaderName>,
-    /// A guard depends on the route or the key of a request.
-    pub(super) has_route_guards: bool,
     /// The choice of a route depends on a parameter of the query.
-    pub(super) has_routes_by_query: bool,
+    has_routes_by_query: bool,
 }
 
 /// A request before the guards.
@@ -86,24 +85,26 @@ pub(crate) struct Refusal {
     pub(crate) cause: Cow<'static, str>,
     /// The client may read `cause`, too.
     pub(crate) is_public: bool,
+    /// Where the rule that refuses the client is written.
+    pub(super) source: Option<RuleSource>,
 }
 
 impl From<Reason> for Refusal {
     fn from(reason: Reason) -> Self {
-        Self { reason, cause: reason.title().into(), is_public: false }
+        Self { reason, cause: reason.title().into(), is_public: false, source: None }
     }
 }
 
 impl Refusal {
     pub(super) fn public(reason: Reason, cause: impl Into<Cow<'static, str>>) -> Self {
-        Self { reason, cause: cause.into(), is_public: true }
+        Self { reason, cause: cause.into(), is_public: true, source: None }
     }
 
     /// `guard` refuses the client's address or demands a certificate, for this reading of the path.
-    pub(super) fn of_client(reason: Reason, guard: &str, path: &str) -> Self {
+    pub(super) fn of_client(reason: Reason, guard: &str, path: &str, source: Option<RuleSource>) -> Self {
         let verb =
             if reason == Reason::AddressDenied { "refuses the client" } else { "demands a certificate" };
-        Self { reason, cause: format!("{guard} {verb} for the path {path}").into(), is_public: false }
+        Self { reason, cause: format!("{guard} {verb} for the path {path}").into(), is_public: false, source }
     }
 }
 
@@ -114,19 +115,15 @@ impl AccessControl {
             options.access_rules.iter().flat_map(AccessRule::header_names).cloned().collect();
         headers_of_rules.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
         headers_of_rules.dedup();
-        let routes = || options.routes.iter().zip(&policies);
-        let has_route_guards = routes()
-            .any(|(route, policy)| has_own_guards(route, policy) || is_exempt(policy))
-            || options.front_door.iter().any(FrontDoor::counts_by_key);
+        let doors = Vec::from_iter(front_doors(&options).into_iter().map(|door| door.map(Arc::new)));
         Self {
             conditions: Conditions::of_all(&options),
             route_index: matching::route_index(&options.routes),
-            rule_index: rules::rule_index(&options.access_rules),
-            doors: front_doors(&options),
+            rules: Rules::new(&options, &policies, &doors),
+            doors,
             rewrite_guards: RewriteGuards::new(&options.routes, &policies),
             removed_headers: options.removed_headers(),
             headers_of_rules,
-            has_route_guards,
             has_routes_by_query: policies.iter().any(|policy| !policy.conditions.query.is_empty()),
             policies,
             options,
@@ -155,7 +152,7 @@ impl AccessControl {
         if !self.has_doors() {
             return None;
         }
-        self.doors.get(route.unwrap_or(self.policies.len()))?.as_ref()
+        self.doors.get(route.unwrap_or(self.policies.len()))?.as_deref()
     }
 
     /// Whether the proxy answers all requests of a route itself.
@@ -163,10 +160,22 @@ impl AccessControl {
         self.policies[route].has_answer()
     }
 
-    /// Whether a route has an answer that is no error.
-    pub(super) fn has_page_or_redirect(&self, route: usize) -> bool {
-        let answer = self.policies[route].front_door.as_ref().and_then(|door| door.answer.as_ref());
-        answer.is_some_and(|answer| answer.status < StatusCode::BAD_REQUEST)
+    /// The route of a request that a backend may get. The guards of routes do not hold for any other request.
+    pub(super) fn forwarding_route(&self, applicant: &Applicant<'_>) -> Option<usize> {
+        let route = applicant.route?;
+        let has_cors = self.door(Some(route)).is_some_and(|door| door.cors.is_some());
+        let is_answered = self.has_answer(route) || (has_cors && is_preflight(applicant.head));
+        (!is_answered).then_some(route)
+    }
+
+    /// The rule that a route's own guards have become.
+    pub(super) fn rule_of_route(&self, route: usize) -> Option<&Rule> {
+        self.rules.of_source(RuleSource::Route(route))
+    }
+
+    /// Whether a request may have another route at a server that also ends a parameter at `;`.
+    pub(super) fn has_ambiguous_query(&self, head: RoutingHead<'_>) -> bool {
+        self.has_routes_by_query && head.uri.query().is_some_and(|query| query.contains(';'))
     }
 
     /// Whether a route responds with 404 to all requests that are left, as the proxy would without it.
@@ -243,15 +252,6 @@ fn stands_for_no_route(route: &RouteOptions, policy: &RoutePolicy) -> bool {
         && host.is_none()
         && method.is_none()
         && policy.conditions == RouteConditions::default()
-}
-
-fn has_own_guards(route: &RouteOptions, policy: &RoutePolicy) -> bool {
-    route.key.demands_certificate() || policy.front_door.as_ref().is_some_and(FrontDoor::has_guard)
-}
-
-/// Whether a route is free of something that holds for the other routes.
-fn is_exempt(policy: &RoutePolicy) -> bool {
-    policy.front_door.as_ref().is_some_and(|door| door.allows_plain || !door.exemptions.is_empty())
 }
 
 /// The front door of each route, and then that of requests without a route. Empty if there is none.

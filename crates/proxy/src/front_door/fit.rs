@@ -61,6 +61,14 @@ impl RequestMatch {
         port: u16,
         removed: &[HeaderName],
     ) -> Result<Fit, Reason> {
+        let mut fit = self.fit_without_headers(head, port)?;
+        for (name, condition) in &self.conditions.headers {
+            fit = fit.min(fit_of_header(head, name, condition, removed)?);
+        }
+        Ok(fit)
+    }
+
+    pub(super) fn fit_without_headers(&self, head: RoutingHead<'_>, port: u16) -> Result<Fit, Reason> {
         let conditions = &self.conditions;
         let of_port = match port {
             _ if conditions.ports.is_empty() => Fit::Always,
@@ -70,16 +78,13 @@ impl RequestMatch {
         };
         let of_host = self.matching.host.as_ref().map_or(Fit::Always, |host| fit_of_host(host, head));
         let mut fit = of_port.min(of_host).min(self.fit_of_method(head.method));
-        for (name, condition) in &conditions.headers {
-            fit = fit.min(fit_of_header(head, name, condition, removed)?);
-        }
         for (name, condition) in &conditions.query {
             fit = fit.min(fit_of_parameter(head, name, condition)?);
         }
         Ok(fit)
     }
 
-    fn fit_of_method(&self, sent: &Method) -> Fit {
+    pub(super) fn fit_of_method(&self, sent: &Method) -> Fit {
         let single = &self.matching.method;
         let list = &self.conditions.methods;
         let has = |method: &Method| {
@@ -153,7 +158,7 @@ fn fit_of_parameter(head: RoutingHead<'_>, name: &str, condition: &ValueConditio
 }
 
 /// Perl, and older versions of Go, Python and Rack, also end a parameter at `;`. `None` if the query has none.
-pub(super) fn split_at_semicolons(query: &str) -> Option<String> {
+fn split_at_semicolons(query: &str) -> Option<String> {
     query.contains(';').then(|| query.replace(';', "&"))
 }
 

@@ -9,9 +9,8 @@ use crate::options::RouteMatch;
 use crate::pattern::PathSearch;
 use crate::template::{PathSet, yaml_texts};
 
-/// Stands for the value of a condition in a printed `match`, because that value may be a secret. A list is no
-/// valid value, so a file that keeps this text is refused.
-const HIDDEN_VALUE: &str = "[copy the value from the route]";
+/// Stands for the value of a condition in a printed `match`, because that value may be a secret.
+const HIDDEN_VALUE: &str = "[hidden]";
 
 /// The requests that a `match` fits.
 pub(super) struct MatchSet<'m> {
@@ -52,22 +51,16 @@ impl<'m> MatchSet<'m> {
 
     /// Whether this set is known to have every request of `narrow`.
     pub(super) fn covers(&self, narrow: &Self) -> bool {
-        self.covers_common_part(&[narrow])
-    }
-
-    /// Whether this set is known to have every request that is in all of `sets`.
-    pub(super) fn covers_common_part(&self, sets: &[&Self]) -> bool {
-        let for_any = |is_covered: &dyn Fn(&Self) -> bool| sets.iter().any(|set| is_covered(set));
-        let covers_host = |set: &Self| match (&self.matching.host, &set.matching.host) {
+        let covers_host = match (&self.matching.host, &narrow.matching.host) {
             (Some(wide), Some(narrow)) => wide.covers(narrow),
             (wide, _) => wide.is_none(),
         };
-        for_any(&covers_host)
-            && for_any(&|set| list_covers(&self.methods, &set.methods))
-            && for_any(&|set| list_covers(&self.conditions.ports, &set.conditions.ports))
-            && self.conditions.headers.iter().all(|own| for_any(&|set| follows(own, &set.conditions.headers)))
-            && self.conditions.query.iter().all(|own| for_any(&|set| follows(own, &set.conditions.query)))
-            && (self.matching.path.is_none() || for_any(&|set| self.paths.covers(&set.paths)))
+        covers_host
+            && list_covers(&self.methods, &narrow.methods)
+            && list_covers(&self.conditions.ports, &narrow.conditions.ports)
+            && self.conditions.headers.iter().all(|own| follows(own, &narrow.conditions.headers))
+            && self.conditions.query.iter().all(|own| follows(own, &narrow.conditions.query))
+            && (self.matching.path.is_none() || self.paths.covers(&narrow.paths))
     }
 }
 
@@ -125,7 +118,7 @@ impl fmt::Display for MatchSet<'_> {
         }
         settings.extend(conditions_in_yaml("headers", headers));
         settings.extend(conditions_in_yaml("query", query));
-        write!(f, "{{ {} }}", settings.join(", "))
+        if settings.is_empty() { f.write_str("{}") } else { write!(f, "{{ {} }}", settings.join(", ")) }
     }
 }
 

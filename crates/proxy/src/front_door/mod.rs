@@ -1,17 +1,17 @@
 //! What the proxy does itself before and after it forwards a request: it changes headers, answers, refuses and counts.
 //!
-//! This file has the options. [`visit`] applies them to a request, with the [`rules`], and with the guards of every route
-//! that one of its [`readings`] reaches. A proxy without any of them pays a few comparisons.
+//! This file has the options. [`visit`] applies them to a request, with the [`rules`] that [`judge`] finds
+//! for it. A proxy without any of them pays a few comparisons.
 
 mod access;
 mod cors;
 mod fit;
 mod headers;
+mod judge;
 mod match_set;
-mod overlap;
+mod parent_segments;
 mod paths;
 mod rate_limit;
-mod readings;
 mod rule_flaws;
 mod rules;
 mod variables;
@@ -31,12 +31,10 @@ pub(crate) use cors::is_preflight;
 pub use fit::RequestMatch;
 pub(crate) use headers::remove_from_response;
 pub use headers::{HeaderChange, is_protected_header};
-pub use overlap::GuardOverlap;
 pub(crate) use paths::{
     has_parent_segment, has_several_readings, is_ambiguous, is_encoded, is_plain, with_resolved_dots,
 };
 pub use rate_limit::{RateLimit, RateLimitSubject};
-pub(crate) use readings::behind_rewrite;
 pub use rule_flaws::RuleFlaw;
 pub use rules::{AccessRule, RULES_MAX};
 pub use variables::{HeaderTemplate, HeaderTemplateError};
@@ -114,10 +112,20 @@ impl FrontDoor {
         self.has_lists() || self.answer.is_some()
     }
 
+    /// Whether the door has an answer that is no error.
+    fn has_page_or_redirect(&self) -> bool {
+        self.answer.as_ref().is_some_and(|answer| answer.status < StatusCode::BAD_REQUEST)
+    }
+
+    /// Whether the door refuses clients, or limits their requests.
+    #[must_use]
+    pub fn has_guard(&self) -> bool {
+        self.refuses_clients() || self.limits_requests()
+    }
+
     /// Whether the door limits requests, or keeps headers of clients from the backends.
-    pub(crate) fn has_guard(&self) -> bool {
-        self.refuses_clients()
-            || !self.rate_limits.is_empty()
+    fn limits_requests(&self) -> bool {
+        !self.rate_limits.is_empty()
             || self.body_bytes_max.is_some()
             || self.request.iter().any(HeaderChange::is_guard)
     }

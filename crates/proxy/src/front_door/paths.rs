@@ -3,6 +3,9 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use http::Uri;
+use ringway_route::Reason;
+
 use crate::percent::{leniently_decoded, leniently_decoded_bytes};
 use crate::template::{PathTemplate, is_literal_byte};
 
@@ -124,12 +127,27 @@ fn has_two_dots(text: &str) -> bool {
 }
 
 /// The path as it is sent, and each of its readings.
-pub(super) fn spellings(sent: &str) -> BTreeSet<String> {
-    let mut all = BTreeSet::from([sent.to_owned()]);
-    if !is_plain(sent) || !is_encoded(sent) {
-        all.extend(paths(sent).into_iter().map(|read| read.path));
+pub(super) fn readings(sent: &str) -> Vec<ReadPath> {
+    let as_sent = ReadPath {
+        path: sent.to_owned(),
+        has_dots: false,
+        has_parent: false,
+        has_host: false,
+        is_loose: false,
+    };
+    if is_plain(sent) && is_encoded(sent) {
+        return vec![as_sent];
     }
-    all
+    let mut all = paths(sent);
+    all.insert(as_sent);
+    all.into_iter().collect()
+}
+
+/// A target with another path.
+pub(super) fn with_path(uri: &Uri, path: &str) -> Result<Uri, Reason> {
+    let origin = uri.authority().map(|at| format!("http://{at}")).unwrap_or_default();
+    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    Uri::try_from([&origin, path, &query].concat()).map_err(|_| Reason::MalformedRequest)
 }
 
 impl ReadPath {

@@ -4,6 +4,7 @@ use super::match_set::MatchSet;
 use super::{AccessRule, FrontDoor};
 use crate::options::RoutingOptions;
 use crate::pattern::PathSearch;
+use crate::template::PathTemplate;
 
 /// A flaw of an access rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,8 +29,8 @@ pub enum RuleFlaw {
 }
 
 /// A rule with the sets of its requests.
-pub(super) struct ComparedRule<'r> {
-    pub(super) rule: &'r AccessRule,
+struct ComparedRule<'r> {
+    rule: &'r AccessRule,
     requests: MatchSet<'r>,
     exceptions: Vec<MatchSet<'r>>,
 }
@@ -63,7 +64,7 @@ impl AccessRule {
 }
 
 impl<'r> ComparedRule<'r> {
-    pub(super) fn new(rule: &'r AccessRule) -> Self {
+    fn new(rule: &'r AccessRule) -> Self {
         Self {
             rule,
             requests: MatchSet::of_guard(&rule.requests.matching, &rule.requests.conditions),
@@ -75,24 +76,17 @@ impl<'r> ComparedRule<'r> {
         }
     }
 
-    /// Whether the rule applies to all requests of a guarded route. An exception may free only what one of the `earlier`
-    /// routes takes from that route anyway.
-    pub(super) fn stands_in_for(&self, guarded: &MatchSet<'_>, earlier: &[&MatchSet<'_>]) -> bool {
-        let is_harmless = |freed: &MatchSet<'_>| {
-            freed.common_path(guarded) == PathSearch::Missing
-                || earlier.iter().any(|route| route.covers_common_part(&[freed, guarded]))
-        };
-        self.requests.covers(guarded) && self.exceptions.iter().all(is_harmless)
-    }
-
     fn flaw_of_exception(&self, exception: usize) -> Option<RuleFlaw> {
         let freed = &self.exceptions[exception];
         let path = freed.paths.entry_outside(&self.requests.paths);
         if path.is_some() || freed.common_path(&self.requests) == PathSearch::Missing {
             return Some(RuleFlaw::ExceptionOutside { exception, path });
         }
-        let written = MatchSet::new(&self.rule.requests.matching, &self.rule.requests.conditions);
-        freed.covers(&written).then_some(RuleFlaw::ExceptionForAll { exception })
+        // Such a rule would be left with only the other spellings of its paths.
+        let mut written = self.rule.requests.clone();
+        written.matching.path = written.matching.path.map(PathTemplate::in_one_spelling);
+        let is_for_all = freed.covers(&MatchSet::new(&written.matching, &written.conditions));
+        is_for_all.then_some(RuleFlaw::ExceptionForAll { exception })
     }
 
     fn is_shut_by(&self, other: &Self) -> bool {

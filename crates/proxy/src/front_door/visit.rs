@@ -12,14 +12,15 @@ use ringway_http::tls::ClientCertificate;
 use ringway_route::Reason;
 
 use super::access::{AccessControl, Applicant, ClientAddress, Refusal};
-use super::cors::{CorsRequest, is_preflight};
+use super::cors::CorsRequest;
 use super::headers::{self, HeaderChange};
+use super::judge::{self, AppliedRule, HeaderPrecedence};
 use super::rate_limit::{self, Quota};
-use super::readings::{self, HeaderPrecedence, Reading};
+use super::rules::RuleSource;
 use super::variables::Variables;
-use super::{FixedAnswer, FrontDoor, rules};
+use super::{FixedAnswer, FrontDoor, parent_segments, paths};
 use crate::exchange::RequestFacts;
-use crate::key::{self, RoutingHead, Sender};
+use crate::key::{self, OwnResponse, RoutingHead, Sender};
 use crate::percent::leniently_decoded;
 use crate::router_core::RouterCore;
 
@@ -34,7 +35,7 @@ pub(crate) struct Visit {
     is_plain: bool,
     is_redirected: bool,
     quotas: Vec<Quota>,
-    /// The request headers that the routes of other readings guard, with the values that these give them.
+    /// The request headers that rules guard, with the values that these give them.
     guarded_headers: Vec<(HeaderName, Vec<HeaderValue>)>,
     /// Those of them that the changes of the request's own route must leave alone.
     overruled_headers: Vec<HeaderName>,
@@ -60,14 +61,14 @@ struct Guards<'a> {
     door: &'a FrontDoor,
     key: &'a [u8],
     /// `None` for the request's own route.
-    reading: Option<&'a Reading>,
+    applied: Option<&'a AppliedRule<'a>>,
 }
 
 /// What the guards make of a request that they do not refuse. Rate limits have not counted it yet.
 enum Decision<'a> {
     Redirect { port: u16 },
     Preflight,
-    Answer(&'a FixedAnswer, Option<&'a Reading>),
+    Answer(&'a FixedAnswer, Option<&'a AppliedRule<'a>>),
     Forward,
 }
 
@@ -89,20 +90,19 @@ pub(crate) fn admit(
     let address = ClientAddress::Of(client);
     let applicant =
         &Applicant { head, sender, address, has_certificate: certificate.is_some(), route: facts.route, key };
-    let readings = other_readings(access, applicant);
-    let guards = guards_of(access, applicant, readings.as_deref().unwrap_or_default());
+    let applied = applying_rules(access, applicant);
+    let guards = guards_of(access, applicant, applied.as_deref().unwrap_or_default());
     if guards.is_empty() {
-        return readings.as_ref().map(|_| Passage::Open).map_err(|refusal| note(refusal, facts));
+        return applied.as_ref().map(|_| Passage::Open).map_err(|refusal| note(refusal, facts));
     }
     let mut visit = Box::new(Visit::new(core, head, (connection, client)));
-    let counts_by_body = |it: &Guards<'_>| {
-        !it.door.rate_limits.is_empty() && it.reading.is_some_and(|it| it.reached.awaits_body)
-    };
+    let counts_by_body =
+        |it: &Guards<'_>| it.door.counts_by_key() && it.applied.is_some_and(|it| it.awaits_body);
     visit.awaits_body = key.is_none() || guards.iter().any(counts_by_body);
     visit.variables.certificate = certificate.cloned();
     visit.variables.request_id =
         facts.request_id.as_ref().map(|id| id.as_bytes().to_vec()).unwrap_or_default();
-    let decision = match &readings {
+    let decision = match &applied {
         Ok(_) => visit.decide(access, applicant, &guards).map_err(|refusal| note(&refusal, facts)),
         Err(refusal) => Err(note(refusal, facts)),
     };
@@ -112,66 +112,96 @@ pub(crate) fn admit(
     result
 }
 
-/// The status and its cause, if the front door responds to such a request itself. No rate limit counts the request.
-pub(crate) fn own_response(access: &AccessControl, applicant: &Applicant<'_>) -> Option<(u16, String)> {
-    let of_refusal = |refusal: Refusal| (refusal.reason.status(), refusal.cause.into_owned());
-    let readings = match other_readings(access, applicant) {
-        Ok(readings) => readings,
+/// The response of the front door to such a request, if it responds itself. No rate limit counts the request.
+pub(crate) fn own_response(access: &AccessControl, applicant: &Applicant<'_>) -> Option<OwnResponse> {
+    let in_yaml = |source: RuleSource| Some(access.rules.in_yaml(access.rules.of_source(source)?));
+    let of_refusal = |Refusal { reason, cause, source, .. }| OwnResponse {
+        status: reason.status(),
+        cause: cause.into_owned(),
+        rule: source.and_then(in_yaml),
+    };
+    let applied = match applying_rules(access, applicant) {
+        Ok(applied) => applied,
         Err(refusal) => return Some(of_refusal(refusal)),
     };
-    let guards = guards_of(access, applicant, &readings);
+    let guards = guards_of(access, applicant, &applied);
     match Visit::of_head(applicant.head).decide(access, applicant, &guards) {
         Ok(Decision::Forward | Decision::Redirect { .. }) => None,
-        Ok(Decision::Preflight) => Some((204, "`cors` responds to a preflight".to_owned())),
-        Ok(Decision::Answer(answer, reading)) => {
-            let (route, path) = place_of(access, applicant, reading);
-            Some((answer.status.as_u16(), format!("{route} has an `answer` for the path {path}")))
+        Ok(Decision::Preflight) => {
+            Some(OwnResponse { status: 204, cause: "`cors` responds to a preflight".to_owned(), rule: None })
+        }
+        Ok(Decision::Answer(answer, applied)) => {
+            let (route, path) = place_of(access, applicant, applied);
+            Some(OwnResponse {
+                status: answer.status.as_u16(),
+                cause: format!("{route} has an `answer` for the path {path}"),
+                rule: applied.map(|applied| access.rules.in_yaml(applied.rule)),
+            })
         }
         Err(refusal) => Some(of_refusal(refusal)),
     }
 }
 
-/// The readings of a request that a backend may get.
-fn other_readings(access: &AccessControl, applicant: &Applicant<'_>) -> Result<Vec<Reading>, Refusal> {
-    let Some(route) = applicant.route else { return Ok(Vec::new()) };
-    let has_cors = access.door(Some(route)).is_some_and(|door| door.cors.is_some());
-    if access.has_answer(route) || (has_cors && is_preflight(applicant.head)) {
-        return Ok(Vec::new());
+fn applying_rules<'a>(
+    access: &'a AccessControl,
+    applicant: &Applicant<'_>,
+) -> Result<Vec<AppliedRule<'a>>, Refusal> {
+    let applied = judge::applying_rules(access, applicant)?;
+    if let Some(own) = access.forwarding_route(applicant)
+        && parent_segments::leave_route(access, applicant, own)?
+    {
+        return Err(Refusal::public(
+            Reason::NoRoute,
+            "`..` leads to a path that no route opens at the same pool",
+        ));
     }
-    readings::others(access, applicant, route).map_err(|reason| match reason {
-        Reason::NoRoute => {
-            Refusal::public(reason, "`..` leads to a path that no route opens at the same pool")
-        }
-        other => other.into(),
-    })
+    Ok(applied)
 }
 
-/// The door of the request's own route, and those of its readings.
+/// The door of the request's own route, and those of the rules that apply.
 fn guards_of<'a>(
     access: &'a AccessControl,
     applicant: &Applicant<'a>,
-    readings: &'a [Reading],
+    applied: &'a [AppliedRule<'a>],
 ) -> Vec<Guards<'a>> {
     let key = applicant.key.unwrap_or_default();
-    let own = access.door(applicant.route).map(|door| Guards { door, key, reading: None });
-    let others = readings.iter().filter_map(|reading| {
-        let door = reading.door.as_deref().or(access.door(Some(reading.reached.route)))?;
-        Some(Guards { door, key: &reading.reached.key, reading: Some(reading) })
-    });
+    let own = access.door(applicant.route).map(|door| Guards { door, key, applied: None });
+    let others = applied.iter().map(|it| Guards { door: &it.door, key: &it.key, applied: Some(it) });
     own.into_iter().chain(others).collect()
 }
 
-/// The route and the path of a reading, or of the request itself, in words.
+/// Refuses a client for its address, or else for its certificate. So the order of the rules changes no response.
+fn check_client(
+    access: &AccessControl,
+    applicant: &Applicant<'_>,
+    guards: &[Guards<'_>],
+) -> Result<(), Refusal> {
+    let denies = |door: &FrontDoor| !applicant.address.passes(&door.allow, &door.deny);
+    let for_address = guards.iter().find(|it| denies(it.door)).map(|it| (Reason::AddressDenied, it.applied));
+    let for_certificate = || {
+        let applied = guards.iter().filter_map(|it| it.applied).find(|it| it.lacks_certificate)?;
+        Some((Reason::CertificateRequired, Some(applied)))
+    };
+    let Some((reason, applied)) = for_address.or_else(for_certificate) else { return Ok(()) };
+    let rule = applied.map(|it| it.rule).or_else(|| access.rule_of_route(applicant.route?));
+    // The lists of `front_door` are no part of a route's rule.
+    let rule = rule.filter(|rule| reason == Reason::CertificateRequired || denies(&rule.door));
+    let (place, path) = place_of(access, applicant, applied);
+    Err(Refusal::of_client(reason, &place, path, rule.map(|rule| rule.source)))
+}
+
+/// Where a rule is written and the path that it applies to, or the route and the path of the request itself.
 fn place_of<'a>(
     access: &AccessControl,
     applicant: &Applicant<'a>,
-    reading: Option<&'a Reading>,
+    applied: Option<&'a AppliedRule<'_>>,
 ) -> (String, &'a str) {
-    let route = match reading.map(|reading| reading.reached.route).or(applicant.route) {
-        Some(route) => format!("the route `{}`", access.options.routes[route].name),
+    let place = match applied.map(|it| it.rule.source).or(applicant.route.map(RuleSource::Route)) {
+        Some(RuleSource::File(position)) => format!("front_door.rules[{position}]"),
+        Some(RuleSource::Route(route)) => format!("the route `{}`", access.options.routes[route].name),
         None => "`front_door`".to_owned(),
     };
-    (route, reading.map_or(applicant.head.uri, |reading| &reading.uri).path())
+    (place, applied.map_or(applicant.head.uri.path(), |it| &it.path))
 }
 
 fn note(refusal: &Refusal, facts: &mut RequestFacts) -> Reason {
@@ -228,24 +258,13 @@ impl Visit {
         {
             return Ok(Decision::Redirect { port });
         }
-        rules::check(access, applicant)?;
-        for Guards { door, reading, .. } in guards {
-            let reason = if !applicant.address.passes(&door.allow, &door.deny) {
-                Reason::AddressDenied
-            } else if reading.is_some_and(|reading| reading.reached.lacks_certificate) {
-                Reason::CertificateRequired
-            } else {
-                continue;
-            };
-            let (route, path) = place_of(access, applicant, *reading);
-            return Err(Refusal::of_client(reason, &route, path));
-        }
+        check_client(access, applicant, guards)?;
         if self.cors.is_preflight() && access.door(applicant.route).is_some_and(|door| door.cors.is_some()) {
             return Ok(Decision::Preflight);
         }
-        for Guards { door, reading, .. } in guards {
+        for Guards { door, applied, .. } in guards {
             if let Some(answer) = &door.answer {
-                return Ok(Decision::Answer(answer, *reading));
+                return Ok(Decision::Answer(answer, *applied));
             }
         }
         self.body_bytes_max = doors().filter_map(|door| door.body_bytes_max).min();
@@ -279,8 +298,8 @@ impl Visit {
                 if self.awaits_body {
                     return Ok(Passage::AfterBody);
                 }
-                let Decision::Answer(answer, reading) = *decision else { return Ok(Passage::Open) };
-                self.fixed_response(answer, reading, facts)?
+                let Decision::Answer(answer, applied) = *decision else { return Ok(Passage::Open) };
+                self.fixed_response(answer, applied, head, facts)?
             }
         };
         Ok(Passage::Respond(Box::new(own)))
@@ -289,7 +308,8 @@ impl Visit {
     fn fixed_response(
         &mut self,
         answer: &FixedAnswer,
-        reading: Option<&Reading>,
+        applied: Option<&AppliedRule<'_>>,
+        head: RoutingHead<'_>,
         facts: &mut RequestFacts,
     ) -> Result<Response<Body>, Reason> {
         // A client of HTTP/2 would take a success for an open WebSocket.
@@ -298,9 +318,9 @@ impl Visit {
         {
             return Err(Reason::UpgradeUnsupported);
         }
-        if let Some(reading) = reading {
-            facts.route = Some(reading.reached.route);
-            self.variables.target = reading.uri.path_and_query().cloned();
+        if let Some(applied) = applied {
+            facts.route = applied.rule.route();
+            self.variables.target = paths::with_path(head.uri, &applied.path)?.path_and_query().cloned();
         }
         let mut fixed = response(answer.status, Body::from(answer.body.clone()));
         let content_type =
@@ -313,7 +333,7 @@ impl Visit {
         Ok(fixed)
     }
 
-    /// Finds the request headers that the routes of other readings guard.
+    /// Finds the request headers that rules guard.
     ///
     /// *Errors*: two readings give a header different values, so no request would be right for every server.
     fn guard_headers(
@@ -326,12 +346,16 @@ impl Visit {
         let decoded = |values: &[HeaderValue]| {
             values.iter().map(|it| leniently_decoded(it.as_bytes())).collect::<Vec<_>>()
         };
-        for (door, reading) in guards.iter().filter_map(|guards| Some((guards.door, guards.reading?))) {
+        // A rule that needs an agreement comes after those that it must agree with.
+        let mut rules = Vec::from_iter(guards.iter().filter_map(|guards| guards.applied));
+        rules.sort_by_key(|applied| applied.precedence == HeaderPrecedence::Neither);
+        for applied in rules {
+            let door = &applied.door;
             let changes = door.request.iter().filter(|it| it.is_guard() && it.name() != header::HOST);
             // A value that is meant for other servers may be a secret.
-            let is_same_pool = access.have_same_pool(own, reading.reached.route);
+            let is_same_pool = applied.rule.route().is_some_and(|route| access.have_same_pool(own, route));
             for name in changes.map(HeaderChange::name) {
-                let values = self.values(&door.request, name, Some(reading)).filter(|_| is_same_pool);
+                let values = self.values(&door.request, name, Some(&applied.path)).filter(|_| is_same_pool);
                 let known = self
                     .guarded_headers
                     .iter()
@@ -339,13 +363,16 @@ impl Visit {
                     .map(|(_, values)| values.clone());
                 match (self.values(own_changes, name, None).or(known), values) {
                     (None, values) => self.guarded_headers.push((name.clone(), values.unwrap_or_default())),
-                    (Some(_), Some(values)) if reading.precedence == HeaderPrecedence::Reading => {
+                    (Some(_), Some(values)) if applied.precedence == HeaderPrecedence::Rule => {
+                        if self.overruled_headers.contains(name) {
+                            continue;
+                        }
                         self.guarded_headers.retain(|(known, _)| known != name);
                         self.guarded_headers.push((name.clone(), values));
                         self.overruled_headers.push(name.clone());
                     }
                     (Some(known), Some(values))
-                        if reading.precedence == HeaderPrecedence::Neither
+                        if applied.precedence == HeaderPrecedence::Neither
                             && decoded(&known) != decoded(&values) =>
                     {
                         let cause = format!(
@@ -366,12 +393,12 @@ impl Visit {
         &mut self,
         changes: &[HeaderChange],
         name: &HeaderName,
-        reading: Option<&Reading>,
+        read_path: Option<&str>,
     ) -> Option<Vec<HeaderValue>> {
         let (mut changes, mut headers) =
             (changes.iter().filter(|it| it.name() == name).peekable(), HeaderMap::new());
         changes.peek()?;
-        self.variables.read_path = reading.map(|reading| reading.uri.path().to_owned());
+        self.variables.read_path = read_path.map(str::to_owned);
         changes.for_each(|change| change.apply(&mut headers, &self.variables));
         self.variables.read_path = None;
         Some(headers.get_all(name).iter().cloned().collect())
@@ -387,8 +414,8 @@ impl Visit {
         facts: &RequestFacts,
     ) -> Result<(), Reason> {
         let mut counters = Vec::new();
-        for Guards { door, key, reading } in guards.iter().filter(|it| !it.door.rate_limits.is_empty()) {
-            let route = reading.map(|reading| reading.reached.route).or(facts.route);
+        for Guards { door, key, applied } in guards.iter().filter(|it| !it.door.rate_limits.is_empty()) {
+            let route = applied.and_then(|applied| applied.rule.route()).or(facts.route);
             let cookie = route.and_then(|route| core.limits[route].sticky_cookie.as_ref());
             let session = match cookie {
                 Some(cookie) if key.is_empty() => cookie.session(head.headers),

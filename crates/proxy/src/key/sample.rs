@@ -8,7 +8,7 @@ use http::{Extensions, Uri};
 use ringway_http::client::Client;
 
 use super::{JsonBody, KeyLookup, RoutingHead, RoutingKey, Sender, Unroutable, routing_key_from};
-use crate::front_door::{AccessControl, Applicant, ClientAddress, FrontDoor, behind_rewrite, own_response};
+use crate::front_door::{AccessControl, Applicant, ClientAddress, own_response};
 use crate::key_body::may_be_json;
 use crate::options::{KeySource, RoutingOptions};
 
@@ -21,8 +21,6 @@ pub struct RoutedSample<'r> {
     pub place: Option<KeySource>,
     /// The target that the backend gets, if the route has a rewrite.
     pub rewritten: Option<Uri>,
-    /// The guards of other routes that apply to that target.
-    pub guarded_by: Vec<Arc<FrontDoor>>,
 }
 
 /// What is known about the client of a sample.
@@ -52,6 +50,8 @@ pub struct OwnResponse {
     pub status: u16,
     /// The rule or guard that decides, as a sentence.
     pub cause: String,
+    /// That rule as it is compiled, in YAML.
+    pub rule: Option<String>,
 }
 
 impl RoutingOptions {
@@ -72,11 +72,9 @@ impl RoutingOptions {
         let has_key =
             |place: &&KeySource| KeyLookup { route, head, sender }.find(place).is_ok_and(|it| !it.is_empty());
         let in_route = |reason| (reason, Some(found.route));
-        let readings = behind_rewrite(&access, found.route, head, sender).map_err(in_route)?;
         Ok(RoutedSample {
             place: route.key.places().iter().find(has_key).cloned(),
             rewritten: access.rewritten(found.route, head.uri).map_err(in_route)?,
-            guarded_by: readings.into_iter().filter_map(|reading| reading.door).collect(),
             found,
         })
     }
@@ -100,7 +98,7 @@ impl RoutingOptions {
         let judge = |address: ClientAddress<'_>| {
             let applicant =
                 Applicant { head, sender, address, has_certificate: client.has_certificate, route, key };
-            own_response(&access, &applicant).map(|(status, cause)| OwnResponse { status, cause })
+            own_response(&access, &applicant)
         };
         if let Some(known) = &client.address {
             return SampleVerdict {

@@ -119,13 +119,15 @@ fn index_and_plain_search_give_the_same_route_and_the_same_verdict() {
         let indexed = AccessControl::new(Arc::clone(&options));
         let mut plain = AccessControl::new(options);
         assert!(plain.route_index.take().is_some());
-        plain.rule_index = None;
+        for list in [&mut plain.rules.of_file, &mut plain.rules.of_guards, &mut plain.rules.of_routing] {
+            list.index = None;
+        }
         for _ in 0..REQUESTS_PER_FILE {
             let request = Request::random(rng);
             let expected = request.outcome(&plain);
             assert_eq!(request.outcome(&indexed), expected, "seed {seed}: {request:?}");
             routes.extend(expected.route);
-            statuses.insert(expected.own_response.map(|(status, _)| status));
+            statuses.insert(expected.own_response.map(|own| own.status));
         }
     }
     assert!(routes.len() > 50, "only the routes {routes:?} were taken");
@@ -170,12 +172,12 @@ fn routes_and_rules_outside_the_lookup_are_not_judged() {
     let request = Request::get("a.test", "/service-999/a");
     // All entries but the first one fit. The index of other entries names only the last one.
     let mut access = access_with(|number| if number == 0 { "/other" } else { "/**" });
-    let AccessControl { route_index, rule_index, .. } = access_with(|_| "/service-N/**");
+    let AccessControl { route_index, rules, .. } = access_with(|_| "/service-N/**");
     access.route_index = route_index;
-    access.rule_index = rule_index;
+    access.rules.of_file.index = rules.of_file.index;
     let outcome = request.outcome(&access);
     assert_eq!(outcome.route, Ok(999));
-    let (_, cause) = outcome.own_response.unwrap();
+    let cause = outcome.own_response.unwrap().cause;
     assert!(cause.starts_with("front_door.rules[999] "), "{cause}");
 }
 
@@ -205,7 +207,7 @@ struct Request {
 struct Outcome {
     route: Result<usize, Reason>,
     /// The status, and the cause with the deciding rule or route and its path.
-    own_response: Option<(u16, String)>,
+    own_response: Option<crate::key::OwnResponse>,
 }
 
 impl Request {

@@ -1,6 +1,6 @@
 //! A rewrite must not pass a guard: `/api/{rest...}` to `/{rest}` would open the backend's `/admin`.
 //!
-//! The front door applies the [`RewriteGuards`] to each request. [`RoutingOptions::passed_guards`] tells the operator in
+//! [`RewriteGuards`] says which rules hold behind each rewrite. [`RoutingOptions::passed_guards`] tells the operator in
 //! advance, by an example, so it need not find every case.
 
 use std::cell::LazyCell;
@@ -165,23 +165,13 @@ impl<'a> GuardBehind<'a> {
         self.guarded.client_paths(at_backend)
     }
 
-    /// The earlier routes that open some of the guarded paths at the same backends.
-    pub(crate) fn exceptions(&self) -> impl Iterator<Item = usize> {
-        self.exceptions_among(0..self.guarded.route)
-    }
-
-    /// Those of [`Self::exceptions`] that are in `routes`, which must ascend.
-    pub(crate) fn exceptions_among(
-        &self,
-        routes: impl Iterator<Item = usize>,
-    ) -> impl Iterator<Item = usize> {
-        routes.take_while(|at| *at < self.guarded.route).filter(|at| {
-            let earlier = &self.policies[*at];
-            // The paths of a route with a rewrite are no paths of a backend.
-            (earlier.rewrite.is_none() || self.guarded.rewrite.is_some())
-                && !earlier.has_answer()
-                && may_share_pool(&self.policies[self.own], earlier)
-        })
+    /// Whether an earlier route can open some of the guarded paths at the same backends.
+    pub(crate) fn may_be_exception(&self, route: usize) -> bool {
+        let earlier = &self.policies[route];
+        // The paths of a route with a rewrite are no paths of a backend.
+        (earlier.rewrite.is_none() || self.guarded.rewrite.is_some())
+            && !earlier.has_answer()
+            && may_share_pool(&self.policies[self.own], earlier)
     }
 
     /// The guards that hold, except the demand for a certificate.
@@ -276,8 +266,8 @@ impl<'a> GuardBehind<'a> {
         let is_taken = |at: usize, path: &str| takes(routes[at].0, path) && may_meet(own, routes[at]);
         let passes = |sent: String| {
             let result = rewrite.of_text(&sent).ok()?;
-            let is_guarded =
-                self.client_paths(&result).iter().any(|path| !self.exceptions().any(|at| is_taken(at, path)));
+            let is_freed = |path: &str| (0..guard).any(|at| self.may_be_exception(at) && is_taken(at, path));
+            let is_guarded = self.client_paths(&result).iter().any(|path| !is_freed(path));
             (is_guarded && !(0..route).any(|at| is_taken(at, &sent))).then_some((sent, result))
         };
         let aims = aims.iter().map(String::as_str).chain([""]);
@@ -328,7 +318,7 @@ impl GuardedRoute {
             door,
             demands_certificate,
             examples: path.iter().flat_map(|path| path.examples(&|_| None)).collect(),
-            path,
+            path: path.map(PathTemplate::for_guard),
             rewrite: policy.rewrite.clone(),
             fixed_segments: policy.rewrite.as_ref().map(PathRewrite::fixed_segments).unwrap_or_default(),
             protected_route: Some(route),

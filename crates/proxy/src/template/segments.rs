@@ -150,6 +150,21 @@ impl Template {
         }
     }
 
+    /// `None` if the text has no `%2F`.
+    pub(super) fn with_decoded_slashes(&self) -> Option<Self> {
+        let text = self.text.replace("%2F", "/").replace("%2f", "/");
+        if text == self.text {
+            return None;
+        }
+        let mut decoded = Self::read(&text).ok()?;
+        decoded.ignores_case = self.ignores_case;
+        decoded.ignores_suffix = self.ignores_suffix;
+        if self.ignores_final_slash {
+            decoded.ignore_final_slash();
+        }
+        Some(decoded)
+    }
+
     pub(super) fn ignore_final_slash(&mut self) {
         if self.end == TemplateEnd::Nothing && self.segments.len() > 1 {
             self.segments.pop_if(|last| *last == Segment::Literal(String::new()));

@@ -70,6 +70,7 @@ async fn pasted_request(args: &ExplainArgs, text: &str) -> Result<ExitCode, Fail
     if let Some(cause) = &result.for_some_addresses {
         _ = writeln!(out, "guarded    for some addresses, {cause}; `--from ADDRESS` tries one");
     }
+    out.extend(result.rule.iter().map(|rule| format!("rule       {rule}\n")));
     match (result.own_status, &result.key_from, &result.explanation) {
         (Some(status), ..) => {
             _ = writeln!(out, "response   {status}, by the proxy itself");

@@ -12,7 +12,7 @@ use ringway_config::{
     Config, FileSettings, GroupSettings, LoadedConfig, PoolSettings, Problem, Problems, ProxyConfig, Severity,
 };
 use ringway_proxy::metrics::{Metrics, RegisterError};
-use ringway_proxy::{GuardOverlap, ProxyReloader, RouteOptions, RoutingOptions};
+use ringway_proxy::{ProxyReloader, RouteOptions, RoutingOptions};
 use ringway_reason::finding::{Code, Finding, Subject};
 use ringway_topology::Algorithm;
 use tokio::runtime::Handle;
@@ -82,8 +82,6 @@ pub(crate) struct Reloader {
     parts: ReloadableParts,
     counts: Arc<ReloadCounts>,
     last: Mutex<LastReload>,
-    /// [`passed_guards`] of the routes in use.
-    passed_guards: Mutex<Vec<Finding>>,
 }
 
 /// What the last reload found, which the next start would find as well.
@@ -134,12 +132,7 @@ impl Reloader {
         let counts = ReloadCounts::register(name, help, metrics)?;
         let ConfigFile { path, settings: initial } = file;
         let current = Mutex::new(initial.clone());
-        let passed_guards = Mutex::new(passed_guards(&parts.proxy.routing()));
-        Ok(Self { path, initial, current, parts, counts, last: Mutex::default(), passed_guards })
-    }
-
-    fn passed_guards(&self) -> MutexGuard<'_, Vec<Finding>> {
-        self.passed_guards.lock().unwrap_or_else(PoisonError::into_inner)
+        Ok(Self { path, initial, current, parts, counts, last: Mutex::default() })
     }
 
     fn last(&self) -> MutexGuard<'_, LastReload> {
@@ -346,8 +339,6 @@ impl ConfigReloader for Reloader {
         });
         match &outcome {
             Ok(ReloadView { changed, needs_restart, warnings, .. }) => {
-                let passed = passed_guards(&self.parts.proxy.routing());
-                *self.passed_guards() = passed;
                 for warning in warnings {
                     tracing::warn!("{warning}");
                 }
@@ -391,21 +382,8 @@ impl ConfigReloader for Reloader {
                 "run `ringway restart`, or undo them and run `ringway reload`",
             )),
         };
-        of_file.into_iter().chain(self.passed_guards().clone()).collect()
+        of_file.into_iter().collect()
     }
-}
-
-/// The warnings about guards in routes that an earlier route passes.
-fn passed_guards(routing: &RoutingOptions) -> Vec<Finding> {
-    let finding = |GuardOverlap { guard, problem, remedy, .. }| {
-        Finding::warning(
-            Code::GuardPassed,
-            Subject::Route(routing.routes[guard].name.clone()),
-            problem,
-            remedy,
-        )
-    };
-    routing.guard_overlaps().into_iter().map(finding).collect()
 }
 
 /// Live sections whose changes are deferred until a restart.
