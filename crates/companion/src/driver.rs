@@ -295,7 +295,9 @@ impl Driver {
             let kept = kept.filter(|link| link.address() == address);
             let link =
                 member.is_reachable().then(|| kept.unwrap_or_else(|| Link::new(address, REQUEST_TIMEOUT)));
-            let peer = Peer { name: member.record.name.clone(), token: member.record.token, link };
+            let owns_partitions = member.report.partitions > 0;
+            let peer =
+                Peer { name: member.record.name.clone(), token: member.record.token, link, owns_partitions };
             state.peers.insert(member.record.store, peer);
         }
         self.shared.wake.notify_waiters();

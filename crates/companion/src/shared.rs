@@ -64,6 +64,8 @@ pub(crate) struct Peer {
     pub(crate) token: u128,
     /// `None` while it is stopped.
     pub(crate) link: Option<Link>,
+    /// By its last report.
+    pub(crate) owns_partitions: bool,
 }
 
 /// How far a founder is.

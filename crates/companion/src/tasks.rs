@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use http::HeaderValue;
 use ringway_store_moves::{Access, Admission, CopyHeader, Path, Problem, Request, Response, TaskResult};
 use ringway_stores::{EVICTED_DIRECTORY, Fingerprint, StoreError, StorePath, Value};
@@ -51,17 +51,23 @@ pub(crate) async fn fetch_claims(shared: &Shared, from: StoreId) -> Result<Claim
     }
 }
 
-/// Whether another store has a collection. *Errors*: a store that may have it does not say so in time.
+/// Whether another store has a collection. *Errors*: a store with partitions does not say so in time. A store that joins
+/// or has been drained fails no request.
 pub(crate) async fn has_any_collection(shared: &Shared, path: &StorePath) -> Result<bool, Problem> {
     let message = Message::FindCollection(path.as_bytes().into());
     let others = Vec::from_iter(shared.state().peers.keys().copied().filter(|store| *store != shared.me));
-    let ask = |store| timeout(QUESTION_TIME_MAX, send(shared, store, &message, None));
-    let mut replies = FuturesUnordered::from_iter(others.into_iter().map(ask));
+    let has_partitions =
+        |store: &StoreId| shared.state().peers.get(store).is_some_and(|it| it.owns_partitions);
+    let ask = |store| {
+        timeout(QUESTION_TIME_MAX, send(shared, store, &message, None)).map(move |reply| (store, reply))
+    };
+    let mut replies = FuturesUnordered::from_iter(others.into_iter().filter(has_partitions).map(ask));
     let mut result = Ok(false);
-    while let Some(reply) = replies.next().await {
+    while let Some((store, reply)) = replies.next().await {
         match reply.map_err(failed).flatten() {
             Ok((Reply::HasCollection(true), _)) => return Ok(true),
             Ok((Reply::HasCollection(false), _)) => {}
+            _ if !has_partitions(&store) => {}
             Ok((other, _)) => result = Err(unexpected(&other)),
             Err(problem) => result = Err(problem),
         }
