@@ -1,7 +1,8 @@
 //! Turns `--store` and its flags into the options of a store's companion.
 
 use std::ffi::OsString;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use clap::{Args, ValueEnum};
 use ringway_companion::{CompanionOptions, KeyRule, S3Options, StartError, StoreKind, StrayAction};
 use ringway_control::Announcement;
 use ringway_topology::NodeId;
+use tokio::net::TcpSocket;
 
 use super::{AnnounceArgs, setup};
 use crate::exit::Failure;
@@ -65,13 +67,23 @@ enum Strays {
 /// The port that is announced in place of the store's. `gossip` is the address of `--listen`.
 pub(super) fn port(args: &StoreArgs, gossip: SocketAddr) -> anyhow::Result<u16> {
     match args.port.unwrap_or(if gossip.port() == 0 { 0 } else { gossip.port().wrapping_add(PORT_OFFSET) }) {
-        // The address is claimed before the store starts, and the companion listens only afterwards.
-        0 => Ok(TcpListener::bind((gossip.ip(), 0))?.local_addr()?.port()),
+        0 => Ok(reserve_port(gossip.ip())?),
         port if port < PORT_OFFSET && args.port.is_none() => {
             bail!("--listen {gossip} leaves no port; name a --port")
         }
         port => Ok(port),
     }
+}
+
+/// The address is claimed before the store starts, and the companion listens only afterwards. A bound socket that does not
+/// listen keeps the kernel from giving the port to another program.
+fn reserve_port(ip: IpAddr) -> io::Result<u16> {
+    let socket = if ip.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    socket.set_reuseaddr(true)?;
+    socket.bind(SocketAddr::new(ip, 0))?;
+    let port = socket.local_addr()?.port();
+    std::mem::forget(socket);
+    Ok(port)
 }
 
 /// Where the store itself takes requests. A port alone is one on loopback.
