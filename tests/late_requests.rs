@@ -15,7 +15,7 @@ fn stalled_backend(dir: &tempfile::TempDir, head_timeout: &str, settings: &str) 
     rustix::net::sockopt::set_socket_recv_buffer_size(&backend, 2_048).expect("a small buffer");
     let text = format!(
         "backends: {{ list: {{ web: '{}' }}, health: {{ check: none }} }}\nroutes: [{{ key: {{ header: x-key }} }}]\n\
-         upstream: {{ head_timeout: {head_timeout}, total_timeout: 3m, retries: 0 }}\n{settings}",
+         upstream: {{ head_timeout: {head_timeout}, total_timeout: 3m, retries: 0 }}\n{settings}\n",
         backend.local_addr().expect("an address")
     );
     (backend, with_file(dir.path(), &text))

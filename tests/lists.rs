@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::failover::{ReadLoad, failures, owners};
 use crate::support::etcd::Etcd;
-use crate::support::plain::{Server, ok, with_backends, with_file};
+use crate::support::plain::{Server, ok, with_backends};
 use crate::support::{Client, Process, eventually, free_port, now, wait_for};
 
 /// The names of the servers.
@@ -363,14 +363,17 @@ fn outages_of_zookeeper_move_no_key_to_another_backend() {
 }
 
 #[test]
-fn server_that_is_also_listed_with_its_mapped_ipv6_address_gives_a_warning() {
+fn server_that_is_also_listed_with_its_mapped_ipv6_address_is_refused() {
     let (server, dir) = (Server::start("a"), tempfile::tempdir().expect("a directory"));
     let port = server.address.port();
     let text = format!(
         "backends: {{ list: {{ a: '127.0.0.1:{port}', b: '[::ffff:127.0.0.1]:{port}' }} }}\n\
          routes: [{{ key: {{ header: X-User }} }}]\n"
     );
-    let proxy = with_file(dir.path(), &text);
-    proxy.process.log_with("`b` has the address of `a`");
-    proxy.process.log_with("two backends have one address");
+    let file = dir.path().join("proxy.yaml");
+    std::fs::write(&file, text).expect("a file");
+    let output = crate::support::run(&["check", file.to_str().expect("UTF-8")]);
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(2));
+    assert!(printed.contains("`b` has the address of `a`"), "{printed}");
 }

@@ -66,8 +66,10 @@ fn cross_origin_browser_requests_to_the_admin_listener_get_403() {
             assert!(is_refused(&answer), "{head} {page}: {answer}");
         }
         let from_here = request(head, &format!("host: {own}\r\norigin: http://{own}\r\n{json}"));
-        let program = request(head, &format!("host: node-1.example:8081\r\n{json}"));
-        assert!(!is_refused(&from_here) && !is_refused(&program), "{head}: {from_here}\n{program}");
+        assert!(!is_refused(&from_here), "{head}: {from_here}");
+        // A rebound page sends no `Origin` with its reads.
+        let by_name = request(head, &format!("host: node-1.example:8081\r\n{json}"));
+        assert_eq!(is_refused(&by_name), head != "GET /metrics", "{head}: {by_name}");
     }
     let reloaded = request("POST /v1/reload", &format!("host: {own}\r\norigin: http://{own}\r\n{json}"));
     assert!(reloaded.starts_with("HTTP/1.1 200"), "{reloaded}");

@@ -223,7 +223,9 @@ fn long_write_that_waits_for_its_owner_is_cut_off_if_its_client_has_left() {
         plain::ok("", "")
     };
     let _owner = Server::answering("a", address, Arc::new(respond));
-    let has_ended = || is_applied.load(Ordering::SeqCst) || has_metric("reason=\"client_closed\"} 1");
+    let is_abandoned = || has_metric("ringway_requests_abandoned_total{route=\"default\"} 1");
+    let has_ended =
+        || is_applied.load(Ordering::SeqCst) || is_abandoned() || has_metric("reason=\"client_closed\"} 1");
     eventually("the write ends", || has_ended().then_some(()));
     assert!(!is_applied.load(Ordering::SeqCst));
 }

@@ -35,7 +35,10 @@ fn settings_that_would_bypass_or_break_client_certificates_are_refused() {
         let output = check(&site, &parts.concat());
         assert!(output.contains(message) && !output.ends_with("passed\n"), "{message}: {output}");
     }
-    assert_has(&check(&site, &[REDIS, TLS, required].concat()), "its clients need no certificate");
+    assert_has(
+        &check(&site, &[REDIS, TLS, required].concat()),
+        "error: pools.a.redis.tls: is missing, so these clients need no",
+    );
 }
 
 #[test]

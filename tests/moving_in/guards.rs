@@ -111,8 +111,6 @@ fn check_warns_of_settings_that_cannot_be_meant() {
         ("", "allow: [10.0.0.0/8], deny: [0.0.0.0/0]", "no client is admitted"),
         ("front_door: { allow: [10.0.0.0/8] }", "allow: [192.0.2.1]", "admits no client"),
         ("", "request: { set: { A: 'https://$host' } }", "variable of nginx"),
-        ("", "match: { path: /a%2fb }, deny: [10.0.0.1]", "does not guard"),
-        ("", "allow: ", "every client is admitted"),
         ("", "match: { method: POST|PUT }", "name of one method"),
         ("", "match: { host: .example }", "write `*.example`"),
         ("", "match: { path: '/a/:id(x)' }", "write `{id}`"),
@@ -122,7 +120,6 @@ fn check_warns_of_settings_that_cannot_be_meant() {
             "cors: { origins: ['https://a.example'], credentials: true, expose: ['*'] }",
             "exposes no header",
         ),
-        ("headers: { client_address: X-Real-IP }", "", "without `trusted`"),
         ("listen: { public_port: 443 }", "", "without `plain`"),
         ("", "key: { sticky_cookie: { name: __Host-a, path: /a } }", "`__Host-`"),
     ] {

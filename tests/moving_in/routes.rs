@@ -157,7 +157,7 @@ fn guards_hold_through_patterns_and_rewrites() {
   - { match: { path: /login }, pool: a, rate_limit: { requests: 1, per: 24h } }
   - { match: { path: '/own/{id}' }, rewrite: '/users/{id}/secrets', pool: a, allow: [127.0.0.1] }
   - { match: { path: '/u/{id}' }, rewrite: '/users/{id}', pool: a }
-  - { match: { pattern: '^/api/(?<rest>.*)' }, rewrite: '/{rest}', pool: a, allow: [127.0.0.0/8] }
+  - { match: { pattern: '^/api/(?<rest>.*)' }, rewrite: '/{rest}', pool: a, allow: [0.0.0.0/0, '::/0'] }
   - { match: { path: '/b/{id}' }, rewrite: '/users/{id}/secrets', pool: b }
   - { match: { pattern: ['^/event/[^/]+$', '^/db/[^_]'] }, pool: a }
   - { pool: b }",

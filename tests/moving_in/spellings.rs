@@ -214,8 +214,10 @@ impl Speller {
              Connection: close\r\n\r\nab"
         ));
         let is_well_formed = is_host && !path.contains('#') && !(is_absolute && host.contains('%'));
-        let breaks_no_guard = has_open_path && has_open_host && is_well_formed;
         let has_dots = path.to_lowercase().replace("%2e", ".").contains("..");
+        // With an encoded host, the route to which `..` leads is unknown.
+        let has_unknown_route = has_dots && host.contains('%');
+        let breaks_no_guard = has_open_path && has_open_host && is_well_formed && !has_unknown_route;
         let is_public = breaks_no_guard && path.starts_with("/public/") && !has_dots && !host.contains('%');
         Spelling { request, prefixed, breaks_no_guard, is_public }
     }

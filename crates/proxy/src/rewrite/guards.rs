@@ -227,7 +227,7 @@ impl<'a> GuardBehind<'a> {
 
     fn allow(&self) -> impl Iterator<Item = &'a Vec<IpNet>> {
         let lists = if self.is_opened() { &[][..] } else { &self.guarded.door.allow };
-        lists.iter().filter(|list| !self.has_own(|own| own.allow.contains(list)))
+        lists.iter().filter(|list| !admits_all(list) && !self.has_own(|own| own.allow.contains(list)))
     }
 
     fn deny(&self) -> impl Iterator<Item = &'a IpNet> {
@@ -476,6 +476,12 @@ impl PathRewrite {
 /// Whether two lists of [`PathRewrite::fixed_segments`] have different texts at some position.
 fn differ(one: &[Option<String>], other: &[Option<String>]) -> bool {
     one.iter().zip(other).any(|pair| matches!(pair, (Some(one), Some(other)) if one != other))
+}
+
+/// Such a list only says that an alias is meant to be open.
+fn admits_all(list: &[IpNet]) -> bool {
+    let has_all = |is_ipv4| list.iter().any(|it| it.prefix_len() == 0 && it.addr().is_ipv4() == is_ipv4);
+    has_all(true) && has_all(false)
 }
 
 fn takes(route: &RouteOptions, path: &str) -> bool {
