@@ -154,12 +154,40 @@ fn headers_follow_the_route_of_each_reading_and_must_not_contradict_each_other()
         ("/t/a/../b/x", " 400 "),
         ("/f/a%2Fb", " 403 "),
         ("/open/a/../b%2Fc", "login: never\r\n"),
-        ("/%74/a/x", "tenant: a\r\n"),
         ("/t/%61/x/../y", "tenant: %61\r\n"),
     ] {
         assert!(get(target, "[::1]:80").contains(part), "{target}: {}", get(target, "a"));
     }
     assert!(get("/", "[admin.example]").contains(" 400 "));
+}
+
+#[test]
+fn header_value_of_a_route_goes_only_to_requests_of_that_route() {
+    let servers = [echoing("a")];
+    let site = Site::in_front_of(
+        &servers,
+        "routes:\n  - { match: { host: www.example }, key: { host: true } }\n  \
+         - { match: { path: '/api/**' }, key: { host: true }, request: { set: { Token: secret } } }\n  \
+         - { match: { headers: { X-Key: k7 } }, key: { host: true }, request: { add: { Token: secret } } }\n  \
+         - { key: { host: true } }",
+    );
+    let preflight =
+        "Origin: https://a\r\nAccess-Control-Request-Method: GET\r\nAccess-Control-Request-Headers: x-key";
+    for (line, header, has_secret) in [
+        ("GET /api/a", "Host: a", true),
+        ("GET /api//a%2Fb/../c", "Host: a", true),
+        ("GET /b", "Host: a\r\nX-Key: k7", true),
+        ("GET /api/../admin", "Host: a", false),
+        ("GET /api/..%2fadmin", "Host: a", false),
+        ("GET //admin/api/x", "Host: a", false),
+        ("GET /api/a", "Host: www.example", false),
+        ("OPTIONS /b", &format!("Host: a\r\n{preflight}"), false),
+    ] {
+        let request = format!("{line} HTTP/1.1\r\n{header}\r\nConnection: close\r\n\r\n");
+        let response = raw(&site.proxy.url, request.as_bytes());
+        assert!(response.starts_with("HTTP/1.1 200"), "{request}{response}");
+        assert_eq!(response.contains("token: secret"), has_secret, "{request}{response}");
+    }
 }
 
 #[test]

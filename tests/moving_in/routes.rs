@@ -194,7 +194,7 @@ fn guards_hold_through_patterns_and_rewrites() {
 }
 
 #[test]
-fn rewrite_to_a_path_with_guarded_headers_removes_and_sets_them() {
+fn rewrite_to_a_path_with_guarded_headers_removes_them() {
     let server = echoing("a");
     let site = site_with(
         server.address,
@@ -206,7 +206,7 @@ fn rewrite_to_a_path_with_guarded_headers_removes_and_sets_them() {
     assert!(
         seen("/api/pay").contains("get /pay ")
             && !seen("/api/pay").contains("forged")
-            && seen("/api/pay").contains("x-token: secret")
+            && !seen("/api/pay").contains("secret")
     );
     assert!(seen("/api/other/page").contains("forged"));
 }

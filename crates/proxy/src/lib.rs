@@ -144,8 +144,9 @@ pub use embed::{EmbedError, EmbeddedBody, EmbeddedRouter, Stopped};
 pub use error::Problem;
 pub use failover::FailoverNeed;
 pub use front_door::{
-    AccessRule, Cors, Exemption, FixedAnswer, FrontDoor, HeaderChange, HeaderTemplate, HeaderTemplateError,
-    RULES_MAX, RateLimit, RateLimitSubject, RequestMatch, RuleFlaw, is_protected_header,
+    AccessRule, Cors, Exemption, FixedAnswer, FrontDoor, GuardFlaw, GuardFlawKind, HeaderChange,
+    HeaderTemplate, HeaderTemplateError, RULES_MAX, RateLimit, RateLimitSubject, RequestMatch, RuleFlaw,
+    is_protected_header,
 };
 pub use headers::{ADDED_BYTES_MAX, check_head};
 pub use hints::ClaimHints;

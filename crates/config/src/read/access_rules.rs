@@ -3,7 +3,10 @@
 use http::HeaderName;
 use ipnet::IpNet;
 use ringway_proxy::edge::EdgeOptions;
-use ringway_proxy::{AccessRule, RULES_MAX, RequestMatch, RouteConditions, RoutingOptions, RuleFlaw};
+use ringway_proxy::{
+    AccessRule, GuardFlaw, GuardFlawKind, PathTemplate, RULES_MAX, RequestMatch, RouteConditions,
+    RoutingOptions, RuleFlaw,
+};
 
 use super::front_door::{REFUSED, networks, warn_of_shut_door};
 use super::matching::{MatchReader, MatchUse};
@@ -99,18 +102,23 @@ fn has_all_addresses(networks: &Vec<IpNet>) -> bool {
 
 /// Refuses a path that guards less than it seems to.
 fn refuse_narrow_path(section: &Section<'_>, rule: &AccessRule) {
-    let Some(paths) = rule.requests.matching.path.as_ref().filter(|it| !it.has_pattern()) else { return };
-    let texts = paths.to_string();
+    let Some(path) = single_folder(rule.requests.matching.path.as_ref()) else { return };
+    let exact = match path.trim_end_matches('/') {
+        "" => "pattern: '^/$'".to_owned(),
+        bare => format!("path: '{bare}'"),
+    };
+    section
+        .refuse_in("match", "path", format!("`{path}` matches only this path, and nothing below it"))
+        .accepted("a path, with `/**` at the end if it stands for everything below it")
+        .because(format!("the rule does not guard paths like `{path}x`"))
+        .remedy(format!("write `{path}**` to guard them, too; for only this path, write `{exact}`"));
+}
+
+/// A path that ends with `/`, if nothing below it matches. In nginx, such a path is a prefix.
+fn single_folder(paths: Option<&PathTemplate>) -> Option<String> {
+    let paths = paths.filter(|it| !it.has_pattern())?;
     let is_single = |path: &&str| path.ends_with('/') && !paths.matches(&format!("{path}x"));
-    if let Some(path) = texts.split(' ').find(is_single).map(echo) {
-        section
-            .refuse_in("match", "path", format!("`{path}` matches only this path, and nothing below it"))
-            .accepted("a path, with `/**` at the end if it stands for everything below it")
-            .because(format!("the rule does not guard paths like `{path}x`"))
-            .remedy(format!(
-                "write `{path}**` to guard them, too; for only this path, write `pattern: '^{path}?$'`"
-            ));
-    }
+    paths.to_string().split(' ').find(is_single).map(|path| echo(path).to_string())
 }
 
 /// Reports rules that cannot do what was meant. `items` are their places in the file.
@@ -150,12 +158,50 @@ pub(super) fn check_rules(items: &[Field<'_>], routing: &RoutingOptions) {
     }
 }
 
-/// Refuses the conditions that see nothing. `items` are the routes in the file.
+/// Reports routes whose conditions or guards cannot do what was meant. `items` are the routes in the file.
 pub(super) fn check_routes(items: &[Field<'_>], routing: &RoutingOptions) {
+    if items.is_empty() {
+        return;
+    }
     let removed = routing.removed_headers();
     for (item, route) in items.iter().zip(&routing.routes) {
-        if let Some(policy) = routing.policies.get(&route.name) {
-            refuse_removed_header(item, &policy.conditions, &removed);
+        let Some(policy) = routing.policies.get(&route.name) else { continue };
+        refuse_removed_header(item, &policy.conditions, &removed);
+        let refuses_clients = policy.front_door.as_ref().is_some_and(|door| {
+            let has_error = door.answer.as_ref().is_some_and(|it| it.status.is_client_error());
+            has_error || !door.allow.is_empty() || !door.deny.is_empty()
+        });
+        if refuses_clients
+            && let Some(path) = single_folder(route.matching.path.as_ref())
+            && path != "/"
+        {
+            let bare = path.trim_end_matches('/');
+            item.refuse(format!("`{path}` matches only this path, and nothing below it"))
+                .accepted("a path, with `/**` at the end if it stands for everything below it")
+                .because(format!("the route does not guard paths like `{path}x`"))
+                .remedy(format!(
+                    "write `{path}**` to guard them, too; for only this path, write `path: '{bare}', ignore_final_slash: true`"
+                ));
+        }
+    }
+    for GuardFlaw { route, guard, kind } in routing.guard_flaws() {
+        let guarded = format!("routes[{guard}], `{}`", echo(&routing.routes[guard].name));
+        match kind {
+            GuardFlawKind::OpenedForAll => items[route]
+                .refuse(format!("opens the paths of {guarded}, to every client"))
+                .accepted("`allow` in each route for these paths")
+                .because("a route inside a guarded one is an exception, and clients choose their headers and parameters")
+                .remedy(format!(
+                    "repeat the guard of routes[{guard}] here; to open the paths, write `allow: [0.0.0.0/0, \"::/0\"]`"
+                )),
+            GuardFlawKind::Reached { path } => items[route]
+                .warn(format!("the guards of {guarded}, also hold for some of its requests, such as `{}`", echo(&path)))
+                .accepted("a route that lies wholly inside a guarded route's `match`, or apart from it")
+                .because("no order of routes opens a guard")
+                .remedy(format!(
+                    "to free these requests, put a route with the conditions of both first, or make routes[{guard}] \
+                     narrower; if the guards are meant, repeat them here, or move them to `front_door.rules`"
+                )),
         }
     }
 }

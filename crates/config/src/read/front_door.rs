@@ -12,7 +12,7 @@ use ringway_proxy::{
     RateLimitSubject, is_protected_header,
 };
 
-use crate::problem::echo;
+use crate::problem::{Severity, echo};
 use crate::section::{Field, Section};
 
 /// The settings that all routes together can have, and each route.
@@ -25,6 +25,7 @@ const RATE_LIMITS_MAX: usize = 4;
 pub(super) const REFUSED: &str = "clients that are denied, or are not allowed, get 403";
 /// The usual variables of nginx that have no `_` in their names.
 const NGINX_VARIABLES: [&str; 6] = ["host", "scheme", "uri", "args", "hostname", "status"];
+const NGINX_STARTS: [&str; 7] = ["remote_", "http_", "proxy_", "request_", "server_", "ssl_", "connection_"];
 const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
@@ -232,8 +233,12 @@ fn header_value(field: &Field<'_>, path: Option<&PathTemplate>) -> Option<Header
             || (text.starts_with('$') && word.starts_with(char::is_lowercase))
     });
     if has_nginx_variable {
+        // A secret can have a `$`, too.
+        let is_certain =
+            text.split('$').skip(1).any(|name| NGINX_STARTS.iter().any(|start| name.starts_with(start)))
+                || text.strip_prefix('$').is_some_and(|name| NGINX_VARIABLES.contains(&name));
         field
-            .warn("looks like a variable of nginx")
+            .report(if is_certain { Severity::Error } else { Severity::Warning }, "looks like a variable of nginx")
             .accepted(accepted)
             .because("it is sent as it is written")
             .remedy("write `{client}` for `$remote_addr`, `{host}` for `$host`, and `{target}` for `$request_uri`");

@@ -13,12 +13,19 @@ pub(super) fn read(
     route.has_pattern("rewrite", "^[/{]");
     let drops_rest = matching.path.as_ref().is_none_or(|path| path.to_string().ends_with("/**"));
     // One file for all paths is usual.
-    if drops_rest && !route.text("rewrite")?.0.contains('.') {
-        route
-            .warn("rewrite", "replaces the whole path, and not only its prefix")
+    let (text, _) = route.text("rewrite")?;
+    if drops_rest && !text.contains('.') {
+        let problem = "replaces the whole path, and not only its prefix";
+        // In nginx, a folder takes the rest of the path. Writes of all paths would go to one name here.
+        let report = if text.ends_with('/') {
+            route.refuse("rewrite", problem)
+        } else {
+            route.warn("rewrite", problem)
+        };
+        report
             .accepted("a rewrite with all parts that the backend needs")
             .because("the rest of the client's path is dropped")
-            .remedy("end `match.path` with `/{rest...}`, and write `{rest}` here to keep it");
+            .remedy("end `match.path` with `/{rest...}`, and write `{rest}` here if the backend needs it");
     }
     route.field("rewrite")?.parsed_by(
         |text| PathRewrite::new(text, matching.path.as_ref(), target_bytes_max),

@@ -309,3 +309,57 @@ fn request_is_refused_if_the_rules_of_two_readings_give_a_header_different_value
     let lines = ["GET /admin/users.json", "GET /users.json", "GET /;a=b/admin/users.json"];
     assert_eq!(lines.map(|line| status(&site, line, &[])), [200, 200, 400]);
 }
+
+#[test]
+fn route_that_any_client_can_choose_opens_guarded_paths_only_if_it_says_so() {
+    let load = |earlier: &str, more: &str| {
+        Site::load(&format!("routes: [{{ match: {earlier}, pool: a{more} }}, {ADMIN}]"))
+    };
+    for earlier in [
+        "{ path: '/admin/**', headers: { X-Canary: '1' } }",
+        "{ path: '/admin/**', query: { beta: true } }",
+        "{ path: '/admin/{rest...}' }",
+        "{ pattern: '^/admin/' }",
+    ] {
+        assert!(load(earlier, "").err().expect(earlier).contains("to every client"), "{earlier}");
+        let opened = load(earlier, ", allow: [0.0.0.0/0, '::/0']").unwrap();
+        assert_eq!(status(&opened, "GET /admin/a?beta", &[("x-canary", "1")]), 200, "{earlier}");
+    }
+    for earlier in
+        ["{ path: /admin/login }", "{ path: '/admin/**', method: GET }", "{ path: [/admin/login, /health] }"]
+    {
+        let site = load(earlier, "").unwrap();
+        assert_eq!((status(&site, "GET /admin/login", &[]), site.warnings.len()), (200, 0), "{earlier}");
+    }
+}
+
+#[test]
+fn guard_that_reaches_into_an_earlier_route_is_named_until_a_route_frees_these_requests() {
+    let acme = "{ match: { path: '/.well-known/**' }, pool: a }";
+    let guarded = "{ match: { host: admin.example }, pool: a, allow: [10.0.0.0/8] }";
+    let both = "{ match: { host: admin.example, path: '/.well-known/**' }, pool: a }";
+    let canary = "{ match: { headers: { X-Canary: '1' } }, pool: a }";
+    for (routes, expected) in [(acme, (403, 1)), (&format!("{both}, {acme}"), (200, 0)), (canary, (403, 0))] {
+        let site = Site::load(&format!("routes: [{routes}, {guarded}]")).unwrap();
+        let got = status(&site, "GET /.well-known/a", &[("host", "admin.example"), ("x-canary", "1")]);
+        assert_eq!((got, site.warnings.len()), expected, "{routes}: {:?}", site.warnings);
+    }
+}
+
+#[test]
+fn path_of_a_guard_that_ends_with_a_slash_is_refused_and_the_printed_path_guards_it() {
+    for sections in [
+        "routes: [{ match: { path: '/users/{id}/' }, pool: a, allow: [10.0.0.1] }, { pool: a }]",
+        "front_door: { rules: [{ match: { path: '/users/{id}/' }, allow: [10.0.0.1] }] }\nroutes: [{ pool: a }]",
+    ] {
+        let problems = Site::load(sections).err().expect(sections);
+        let printed =
+            problems.split("for only this path, write `").nth(1).unwrap().split('`').next().unwrap();
+        let site = Site::load(&sections.replace("path: '/users/{id}/'", printed)).unwrap();
+        assert_eq!(
+            ["GET /Users/7/", "GET /users/7/x"].map(|line| status(&site, line, &[])),
+            [403, 200],
+            "{printed}"
+        );
+    }
+}

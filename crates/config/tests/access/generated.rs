@@ -168,7 +168,9 @@ fn no_order_or_addition_of_routes_lets_a_request_pass_a_guard_except_by_a_route_
 fn unless_in_doubt(sections: &str) -> Option<Site> {
     match Site::load(sections) {
         Err(problems)
-            if problems.contains("no request gets here") || problems.contains("fits every request") =>
+            if ["no request gets here", "fits every request", "to every client"]
+                .iter()
+                .any(|it| problems.contains(it)) =>
         {
             None
         }

@@ -59,6 +59,10 @@ impl HeaderChange {
         matches!(self, Self::Set(..) | Self::Remove(_))
     }
 
+    pub(super) fn writes(&self) -> bool {
+        matches!(self, Self::Set(..) | Self::Add(..))
+    }
+
     pub(super) fn apply(&self, headers: &mut HeaderMap, variables: &Variables) {
         if self.is_guard() {
             headers.remove(self.name());

@@ -6,6 +6,7 @@
 mod access;
 mod cors;
 mod fit;
+mod guard_flaws;
 mod headers;
 mod judge;
 mod match_set;
@@ -29,6 +30,7 @@ pub(crate) use access::{AccessControl, Applicant, ClientAddress, front_doors};
 pub use cors::Cors;
 pub(crate) use cors::is_preflight;
 pub use fit::RequestMatch;
+pub use guard_flaws::{GuardFlaw, GuardFlawKind};
 pub(crate) use headers::remove_from_response;
 pub use headers::{HeaderChange, is_protected_header};
 pub(crate) use paths::{

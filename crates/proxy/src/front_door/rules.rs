@@ -167,6 +167,7 @@ impl Rules {
         if rule.requires_certificate {
             settings.push("certificate: required".to_owned());
         }
+        settings.extend(rule.door.body_bytes_max.map(|bytes| format!("body_max: {bytes}B")));
         if let Some(answer) = &rule.door.answer {
             settings.push(format!("answer: {{ status: {} }}", answer.status.as_u16()));
         }
@@ -209,7 +210,7 @@ impl Rule {
         let mut requests = request_match(route, policy);
         requests.matching.path = requests.matching.path.map(PathTemplate::for_guard);
         let guarded = MatchSet::of_guard(&requests.matching, &requests.conditions);
-        let is_inside = |at: &usize| guarded.covers(&earlier[*at]) && !earlier[*at].covers(own);
+        let is_inside = |at: &usize| guarded.is_opened_by(&earlier[*at], own);
         let exceptions = Exceptions::Routes((0..earlier.len()).filter(is_inside).collect());
         let door = FrontDoor { allows_plain: true, ..policy.front_door.clone().unwrap_or_default() };
         Self {

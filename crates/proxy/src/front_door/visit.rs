@@ -35,7 +35,7 @@ pub(crate) struct Visit {
     is_plain: bool,
     is_redirected: bool,
     quotas: Vec<Quota>,
-    /// The request headers that rules guard, with the values that these give them.
+    /// The request headers that rules guard. Only the rule of the same request as `GET` gives them values.
     guarded_headers: Vec<(HeaderName, Vec<HeaderValue>)>,
     /// Those of them that the changes of the request's own route must leave alone.
     overruled_headers: Vec<HeaderName>,
@@ -177,17 +177,25 @@ fn check_client(
     guards: &[Guards<'_>],
 ) -> Result<(), Refusal> {
     let denies = |door: &FrontDoor| !applicant.address.passes(&door.allow, &door.deny);
-    let for_address = guards.iter().find(|it| denies(it.door)).map(|it| (Reason::AddressDenied, it.applied));
-    let for_certificate = || {
-        let applied = guards.iter().filter_map(|it| it.applied).find(|it| it.lacks_certificate)?;
-        Some((Reason::CertificateRequired, Some(applied)))
-    };
-    let Some((reason, applied)) = for_address.or_else(for_certificate) else { return Ok(()) };
-    let rule = applied.map(|it| it.rule).or_else(|| access.rule_of_route(applicant.route?));
     // The lists of `front_door` are no part of a route's rule.
-    let rule = rule.filter(|rule| reason == Reason::CertificateRequired || denies(&rule.door));
-    let (place, path) = place_of(access, applicant, applied);
-    Err(Refusal::of_client(reason, &place, path, rule.map(|rule| rule.source)))
+    let refusing_rule = |applied: Option<&AppliedRule<'_>>| {
+        let source = applied.map(|it| it.rule.source).or(applicant.route.map(RuleSource::Route))?;
+        access.rules.of_source(source).filter(|rule| denies(&rule.door))
+    };
+    let denying =
+        guards.iter().filter(|it| denies(it.door)).min_by_key(|it| refusing_rule(it.applied).is_none());
+    if let Some(Guards { applied, .. }) = denying {
+        let source = refusing_rule(*applied).map(|rule| rule.source);
+        let (place, path) = place_of(access, applicant, *applied);
+        let is_for_all = source.is_none() && access.options.front_door.as_ref().is_some_and(denies);
+        let place = if is_for_all { "`front_door`" } else { &place };
+        return Err(Refusal::of_client(Reason::AddressDenied, place, path, source));
+    }
+    let Some(applied) = guards.iter().filter_map(|it| it.applied).find(|it| it.lacks_certificate) else {
+        return Ok(());
+    };
+    let (place, path) = place_of(access, applicant, Some(applied));
+    Err(Refusal::of_client(Reason::CertificateRequired, &place, path, Some(applied.rule.source)))
 }
 
 /// Where a rule is written and the path that it applies to, or the route and the path of the request itself.
@@ -273,10 +281,14 @@ impl Visit {
         if let Some(max) = self.body_bytes_max
             && length > Some(max)
         {
-            return Err(Refusal::public(Reason::BodyTooLarge, format!("`body_max` allows {max} bytes")));
+            let limiting = guards.iter().find(|it| it.door.body_bytes_max == Some(max));
+            let source = limiting.and_then(|it| it.applied).map(|it| it.rule.source);
+            let refusal = Refusal::public(Reason::BodyTooLarge, format!("`body_max` allows {max} bytes"));
+            return Err(Refusal { source, ..refusal });
         }
         if let Some(route) = applicant.route {
             self.guard_headers(access, route, guards)?;
+            self.withhold_values(access, applicant, route)?;
         }
         Ok(Decision::Forward)
     }
@@ -349,6 +361,7 @@ impl Visit {
         // A rule that needs an agreement comes after those that it must agree with.
         let mut rules = Vec::from_iter(guards.iter().filter_map(|guards| guards.applied));
         rules.sort_by_key(|applied| applied.precedence == HeaderPrecedence::Neither);
+        let mut agreed: Vec<(&HeaderName, Vec<HeaderValue>)> = Vec::new();
         for applied in rules {
             let door = &applied.door;
             let changes = door.request.iter().filter(|it| it.is_guard() && it.name() != header::HOST);
@@ -356,18 +369,14 @@ impl Visit {
             let is_same_pool = applied.rule.route().is_some_and(|route| access.have_same_pool(own, route));
             for name in changes.map(HeaderChange::name) {
                 let values = self.values(&door.request, name, Some(&applied.path)).filter(|_| is_same_pool);
-                let known = self
-                    .guarded_headers
-                    .iter()
-                    .find(|(known, _)| known == name)
-                    .map(|(_, values)| values.clone());
+                let known = agreed.iter().find(|(known, _)| *known == name).map(|(_, values)| values.clone());
                 match (self.values(own_changes, name, None).or(known), values) {
-                    (None, values) => self.guarded_headers.push((name.clone(), values.unwrap_or_default())),
-                    (Some(_), Some(values)) if applied.precedence == HeaderPrecedence::Rule => {
+                    (_, Some(values)) if applied.precedence == HeaderPrecedence::Rule => {
                         if self.overruled_headers.contains(name) {
                             continue;
                         }
                         self.guarded_headers.retain(|(known, _)| known != name);
+                        agreed.push((name, values.clone()));
                         self.guarded_headers.push((name.clone(), values));
                         self.overruled_headers.push(name.clone());
                     }
@@ -381,9 +390,33 @@ impl Visit {
                         return Err(Refusal::public(Reason::MalformedRequest, cause));
                     }
                     // The client's values go, also if the own route only adds to the header.
-                    _ => self.guarded_headers.push((name.clone(), Vec::new())),
+                    (_, values) => {
+                        agreed.push((name, values.unwrap_or_default()));
+                        self.guarded_headers.push((name.clone(), Vec::new()));
+                    }
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Keeps the values that a route writes from a request that some server reads as one of another route.
+    fn withhold_values(
+        &mut self,
+        access: &AccessControl,
+        applicant: &Applicant<'_>,
+        own: usize,
+    ) -> Result<(), Reason> {
+        let changes = access.policies[own].front_door.iter().flat_map(|door| &door.request);
+        let mut written =
+            changes.filter(|it| it.writes() && it.name() != header::HOST).map(HeaderChange::name).peekable();
+        if written.peek().is_none() || judge::keeps_its_route(access, applicant, own)? {
+            return Ok(());
+        }
+        for name in written {
+            self.guarded_headers.retain(|(known, _)| known != name);
+            self.guarded_headers.push((name.clone(), Vec::new()));
+            self.overruled_headers.push(name.clone());
         }
         Ok(())
     }

@@ -38,6 +38,13 @@ impl PathSet {
         other.entries.iter().all(|narrow| self.entries.iter().any(|wide| wide.covers(narrow)))
     }
 
+    /// Whether some entries of `other` lie within this set, and the others have no path of it.
+    pub(crate) fn covers_where_it_meets(&self, other: &Self) -> bool {
+        let is_within = |narrow: &PathEntry| self.entries.iter().any(|wide| wide.covers(narrow));
+        other.entries.iter().any(is_within)
+            && other.entries.iter().all(|it| is_within(it) || it.common_path(self) == PathSearch::Missing)
+    }
+
     /// The text of an entry that has no path of `other`.
     pub(crate) fn entry_outside(&self, other: &Self) -> Option<String> {
         self.entries.iter().find(|own| own.common_path(other) == PathSearch::Missing).map(|own| match own {
