@@ -6,7 +6,7 @@ mod verifier;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use httpdate::HttpDate;
 use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs};
@@ -17,6 +17,9 @@ pub(crate) use self::verifier::{Distrust, Judgement, with_judgement};
 use super::revocation::RevocationList;
 use super::upstream::authorities;
 use super::{TlsError, pem, problem, unusable, x509};
+
+/// A revocation list gets a notice in the last quarter of its life, but at most this long before its end.
+const LIST_LEFT_MIN: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// Which certificates of clients a listener accepts. Any other certificate fails the handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -162,6 +165,12 @@ impl ClientAuth {
         self.lists.iter().filter(move |list| list.is_signed_by(name, key))
     }
 
+    /// The entries of `ca` above an authority, by the first issuer of each.
+    fn issuers_of<'a>(&'a self, authority: &'a ClientAuthority) -> impl Iterator<Item = &'a ClientAuthority> {
+        let issuer = |it: &&ClientAuthority| Some(&self.authorities[*it.issuers.first()?]);
+        std::iter::successors(Some(authority), issuer).skip(1).take(self.authorities.len())
+    }
+
     /// The entries of `ca` that have signed no other entry. The clients of the others are also theirs.
     fn lowest_authorities(&self) -> impl Iterator<Item = &ClientAuthority> {
         let is_issuer = |at: usize| self.authorities.iter().any(|other| other.issuers.contains(&at));
@@ -217,21 +226,24 @@ impl ClientAuth {
         let Some(file) = &self.options.crl else { return Vec::new() };
         let mut notices = Vec::new();
         for list in &self.lists {
-            if let Some(due) = list.next_update
-                && now > due
-            {
-                notices.push(ClientAuthNotice {
-                    setting: "crl",
-                    file: file.clone(),
-                    problem: format!(
-                        "the revocation list of {:?} is outdated since {}",
-                        list.issuer_text,
-                        HttpDate::from(due)
-                    ),
-                    consequence: "all clients of that authority are refused",
-                    remedy: "fetch the current list, and see why it was not renewed",
-                });
-            }
+            let Some(due) = list.next_update else { continue };
+            let life = due.duration_since(list.issued_at).unwrap_or_default();
+            let (state, consequence) = match due.duration_since(now) {
+                Ok(left) if left >= LIST_LEFT_MIN.min(life / 4) => continue,
+                Ok(_) => ("ends on", "all clients of that authority will be refused"),
+                Err(_) => ("is outdated since", "all clients of that authority are refused"),
+            };
+            notices.push(ClientAuthNotice {
+                setting: "crl",
+                file: file.clone(),
+                problem: format!(
+                    "the revocation list of {:?} {state} {}",
+                    list.issuer_text,
+                    HttpDate::from(due)
+                ),
+                consequence,
+                remedy: "fetch the current list, and see why it was not renewed",
+            });
         }
         for authority in self.lowest_authorities().filter(|it| it.trusted_until >= Some(now)) {
             if self.lists_of(&authority.subject, &authority.key).next().is_none() {

@@ -25,6 +25,7 @@ pub(super) struct RevocationList {
     /// The authority's name, in DER and as text.
     pub(super) issuer: Vec<u8>,
     pub(super) issuer_text: String,
+    pub(super) issued_at: SystemTime,
     /// When the authority has promised the next list.
     pub(super) next_update: Option<SystemTime>,
     /// `None`: the list is for all certificates of the authority.
@@ -79,6 +80,7 @@ impl RevocationList {
         Ok(Self {
             issuer: list.issuer().as_raw().to_vec(),
             issuer_text: list.issuer().to_string(),
+            issued_at: x509::system_time(list.last_update()),
             next_update: list.next_update().map(x509::system_time),
             scope,
             entries: entries.into(),

@@ -212,6 +212,11 @@ fn outdated_list_or_early_authority_refuses_its_clients_and_a_misplaced_list_the
     let chain = client(&authority, 7);
     let auth = load(&[authority.pem()], &[list(&authority, [9])]).unwrap();
     assert_eq!(auth.verify(&chain, year(2030)), Ok(auth.lists[0].next_update.unwrap()));
+    let notices_before_end = |days: u64| {
+        let now = auth.lists[0].next_update.unwrap() - std::time::Duration::from_secs(days * 24 * 3_600);
+        auth.notices_at(now).iter().any(|notice| notice.problem.contains("ends on"))
+    };
+    assert_eq!([8, 6].map(notices_before_end), [false, true]);
     assert_eq!(auth.verify(&chain, year(2041)), Err(Distrust::OutdatedList("CN=root".to_owned())));
 
     let mut early = params("early", 1, IsCa::Ca(rcgen::BasicConstraints::Unconstrained));

@@ -122,6 +122,13 @@ impl ClientAuth {
         if now < authority.dates.0 {
             return Err(Distrust::AuthorityNotValidYet(authority.dates.0));
         }
+        for issuer in self.issuers_of(authority) {
+            let due = self.lists_of(&issuer.subject, &issuer.key).filter_map(|list| list.next_update).min();
+            if due.is_some_and(|due| now > due) {
+                return Err(Distrust::OutdatedList(issuer.subject_text.clone()));
+            }
+            until = until.min(due.unwrap_or(until));
+        }
         let own = path.end_entity().der();
         if !authority.may_issue && authority.der != own {
             return Err(Distrust::IssuerIsNoAuthority);
