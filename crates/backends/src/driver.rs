@@ -21,7 +21,7 @@ use tracing::Instrument;
 use crate::check::{Check, CheckConnector, Checker, HealthOptions};
 use crate::gossip::GroupViews;
 use crate::report;
-use crate::resolve::{ListAdditions, ListFaults};
+use crate::resolve::{DoubtedHosts, ListAdditions, ListFaults};
 use crate::ring_name::RingNamePattern;
 use crate::source::Source;
 use crate::state_file::StateFile;
@@ -121,6 +121,8 @@ pub struct ListContext {
     pub state: StateFile,
     /// This process has followed the list before, so a list without a known name is no new pool.
     pub has_run_before: bool,
+    /// The host names that the filter wants to be looked up soon.
+    pub doubted_hosts: DoubtedHosts,
 }
 
 impl std::fmt::Debug for ListContext {
@@ -177,7 +179,7 @@ impl Backends {
         context: ListContext,
         own_zone: Option<ZoneName>,
     ) -> Self {
-        let ListContext { filter, group, state, has_run_before } = context;
+        let ListContext { filter, group, state, has_run_before, doubted_hosts } = context;
         let BackendsOptions { settings, id, admin, version, backends, connector, seed } = options;
         let BackendSettings { source, ring_name, hold_removed, health, owner_changes, .. } = backends.clone();
         let ring = settings.algorithm.ring();
@@ -215,8 +217,14 @@ impl Backends {
         let (changes_sender, changes) = mpsc::channel(1);
         let (commits_sender, commits) = mpsc::channel(1);
         let (settings_sender, settings) = watch::channel(backends);
-        let additions =
-            ListAdditions { ring_name, ring, group, reports_absent: has_commits, ..ListAdditions::default() };
+        let additions = ListAdditions {
+            ring_name,
+            ring,
+            group,
+            reports_absent: has_commits,
+            doubted_hosts,
+            ..ListAdditions::default()
+        };
         let driver = Driver {
             plane,
             section,

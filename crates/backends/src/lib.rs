@@ -88,6 +88,7 @@ pub use gossip::{GossipOptions, GroupViews};
 pub use kubernetes::{ApiAccess, KubernetesOptions, ServicePort};
 pub use list::{BackendAddress, ListedBackend, ipv4_twins};
 pub use reachable::connect;
+pub use resolve::DoubtedHosts;
 pub use resolver::ResolverOptions;
 pub use ring_name::{RingNamePattern, check_ring, placed_by_lookup};
 pub use ringway_control::backends::{

@@ -1,4 +1,4 @@
-//! Replaces host names in lists by IP addresses, and looks the names up again whenever their time to live ends.
+//! Replaces host names in lists by IP addresses, and looks the names up again when their time to live ends.
 //!
 //! The lists of all sources pass through here, because each may contain host names such as `web-1.internal:8080`.
 //!
@@ -21,7 +21,7 @@ use ringway_control::backends::{
     Backend, Observation, RenamedBackend, UnresolvedBackend, UnusableEntry, UsableList, resolve_conflicts,
 };
 use ringway_topology::{NodeId, ProxyRing};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
@@ -48,6 +48,12 @@ pub(crate) const TTL_MAX: Duration = Duration::from_secs(60);
 const LOOKUP_GAP: Duration = Duration::from_millis(20);
 /// Time after which an unchanged list is reported again, to confirm that the source can still be read.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Time between two lookups of a doubted name.
+const DOUBT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The host names that seem to lead to the wrong server. Each is looked up once a second, whatever its time to live.
+pub type DoubtedHosts = watch::Sender<BTreeSet<String>>;
 
 /// The time until the next lookup, for a record with this time to live.
 pub(crate) fn lookup_interval(ttl: Duration) -> Duration {
@@ -107,6 +113,7 @@ pub(crate) struct ListAdditions {
     /// The pods that may return to that list, with their ports.
     pub(crate) gone_pods: SharedValue<Vec<(NodeId, u16)>>,
     pub(crate) faults: ListFaults,
+    pub(crate) doubted_hosts: DoubtedHosts,
     /// The process's group of companions, if it has one.
     pub(crate) group: Option<GroupViews>,
 }
@@ -140,6 +147,7 @@ enum NextLookup {
 struct Host {
     address: Option<IpAddr>,
     next: NextLookup,
+    looked_up_at: Instant,
     /// The time until which the list waits for the host's first address.
     first_address_deadline: Instant,
     backoff: Backoff,
@@ -152,6 +160,7 @@ impl Host {
         Self {
             address,
             next: NextLookup::At(now),
+            looked_up_at: now,
             first_address_deadline,
             backoff: Backoff::default(),
             problem: None,
@@ -218,8 +227,10 @@ impl Hosts {
         mut readings: mpsc::Receiver<Reading>,
         observations: mpsc::Sender<Observation>,
     ) {
+        let mut doubted = self.additions.doubted_hosts.subscribe();
         loop {
             let now = Instant::now();
+            self.hurry(&doubted.borrow_and_update());
             self.begin_lookups(now);
             self.additions.faults.unresolved.replace(self.unresolved());
             for observation in self.due_observations(now) {
@@ -238,6 +249,7 @@ impl Hosts {
                     self.handle_lookup(Instant::now(), &name, result);
                 }
                 () = sleep_until(due) => {}
+                Ok(()) = doubted.changed() => {}
                 () = observations.closed() => return,
             }
         }
@@ -286,6 +298,14 @@ impl Hosts {
         self.listing = listing;
     }
 
+    fn hurry(&mut self, doubted: &BTreeSet<String>) {
+        for name in doubted {
+            if let Some(Host { next: NextLookup::At(due), looked_up_at, .. }) = self.hosts.get_mut(name) {
+                *due = (*due).min(*looked_up_at + DOUBT_INTERVAL);
+            }
+        }
+    }
+
     fn begin_lookups(&mut self, now: Instant) {
         let ports: BTreeMap<&str, u16> = self
             .listing
@@ -303,6 +323,7 @@ impl Hosts {
             }
             if matches!(host.next, NextLookup::At(due) if due <= now) {
                 host.next = NextLookup::UnderWay;
+                host.looked_up_at = now;
                 let port = ports.get(name.as_str()).copied().unwrap_or_default();
                 let (resolver, name) = (self.resolver.clone(), name.clone());
                 self.lookups.spawn(async move {
@@ -552,6 +573,17 @@ mod tests {
         finish_lookup(&mut hosts, late, "b.x", failed());
         assert_eq!(observations(&mut hosts, late), "", "it keeps its last address");
         assert_eq!(retry_at(&hosts, "a.x"), start + TTL_MAX, "a long time to live is cut");
+    }
+
+    #[test]
+    fn doubted_host_is_looked_up_again_after_a_second() {
+        let now = Instant::now();
+        let mut hosts = hosts(&LastAddresses::default());
+        hosts.handle_reading(now, Ok(listing(&[("a", "a.x:1"), ("b", "b.x:1")])));
+        finish_lookup(&mut hosts, now, "a.x", Ok([127, 0, 0, 1]));
+        finish_lookup(&mut hosts, now, "b.x", Ok([127, 0, 0, 2]));
+        hosts.hurry(&BTreeSet::from(["a.x".to_owned(), "unlisted.x".to_owned()]));
+        assert_eq!(["a.x", "b.x"].map(|name| retry_at(&hosts, name) - now), [DOUBT_INTERVAL, TTL_MAX]);
     }
 
     #[test]
