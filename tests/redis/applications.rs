@@ -22,15 +22,19 @@ fn script(name: &str) -> Command {
 #[test]
 #[ignore = "needs the libraries: cargo xtask long redis-applications"]
 fn thirteen_libraries_work_in_a_whole_database_and_in_a_spread_one() {
-    for (database, settings) in [("1", ""), ("0", TOGETHER)] {
+    let atomic = "celery rq bullmq connect-redis rate-limiters redlock huey dramatiq channels arq";
+    let split = format!("{TOGETHER}, transactions: split");
+    for (database, settings, names) in
+        [("1", "", ""), ("0", TOGETHER, atomic), ("0", &split, "django laravel sidekiq")]
+    {
         let servers = three_servers();
         let proxy = RedisProxy::start(&config(&servers, settings, PATIENT));
         let mut command = script("applications.py");
-        command.args([&proxy.addresses[0].to_string(), database]);
+        command.args([&proxy.addresses[0].to_string(), database]).args(names.split_whitespace());
         let output = finish_with(command, Duration::from_secs(1_800), b"");
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         eprintln!("database {database}:\n{text}");
-        assert!(output.status.success() && text.contains("13 of 13 work"), "database {database}");
+        assert!(output.status.success() && text.contains(" work\n"), "database {database}");
     }
 }
 

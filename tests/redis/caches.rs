@@ -27,7 +27,7 @@ fn filled_pool(redis: &str) -> Option<([RedisServer; 3], RedisProxy)> {
 #[test]
 #[ignore = "needs Redis"]
 fn change_reaches_exactly_the_clients_that_may_have_cached_the_key() {
-    let Some((_servers, proxy)) = filled_pool("") else { return };
+    let Some((_servers, proxy)) = filled_pool("transactions: split") else { return };
     for (options, reads, hears) in [
         ("", "GET k1", true),
         ("NOLOOP", "MGET k0 k1 k2 k3", true),

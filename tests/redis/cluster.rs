@@ -42,7 +42,12 @@ pub(super) fn wait_until_ok(node: &RedisServer) {
 
 /// Two nodes with half of the slots each, and a proxy that lists only the first one.
 fn cluster() -> ([RedisServer; 2], RedisProxy) {
-    let nodes = [node(), node()];
+    let nodes = form([node(), node()]);
+    let proxy = RedisProxy::start(&config(&nodes[..1], "cluster: true, transactions: split", PATIENT));
+    (nodes, proxy)
+}
+
+fn form(nodes: [RedisServer; 2]) -> [RedisServer; 2] {
     for (node, (epoch, slots)) in nodes.iter().zip([(1, 0..8_192), (2, 8_192..16_384)]) {
         let slots: Vec<String> = slots.map(|slot| slot.to_string()).collect();
         let commands = format!("CLUSTER SET-CONFIG-EPOCH {epoch}; CLUSTER ADDSLOTS {}", slots.join(" "));
@@ -50,8 +55,7 @@ fn cluster() -> ([RedisServer; 2], RedisProxy) {
     }
     join(&nodes[1], &[&nodes[0]]);
     nodes.iter().for_each(wait_until_ok);
-    let proxy = RedisProxy::start(&config(&nodes[..1], "cluster: true", PATIENT));
-    (nodes, proxy)
+    nodes
 }
 
 fn replica_of(leader: &RedisServer, other: &RedisServer) -> RedisServer {
@@ -140,6 +144,36 @@ fn cluster_looks_like_one_plain_server() {
     assert_has(&proxy.operate(&["explain", "{a}x"]), &nodes[1].address.to_string());
     proxy.operate(&["status", "--wait"]);
     assert_eq!(Client::new().get(&format!("{}/readyz", proxy.admin)).status, 200);
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn nodes_are_dialled_by_their_names_and_a_name_that_does_not_resolve_is_reported() {
+    let nodes = form([node(), node()]);
+    if !nodes[0].is_modern() {
+        return;
+    }
+    let announce = |node: &RedisServer, name: &str| {
+        assert_eq!(node.client().call(&format!("CONFIG SET cluster-announce-ip {name}")), "OK");
+    };
+    for node in &nodes {
+        announce(node, "localhost");
+    }
+    let proxy = RedisProxy::start(&config(&nodes[..1], "cluster: true", PATIENT));
+    count_during(&proxy, |go_on| {
+        go_on();
+        begin_move(&nodes[1], &nodes[0]);
+        migrate(&nodes[1], &nodes[0], "{a}n");
+        go_on();
+        end_move(&nodes[1], &nodes[0]);
+        go_on();
+    });
+    announce(&nodes[0], "node.invalid");
+    let lost = RedisProxy::start_unready(&config(&nodes[..1], "cluster: true", PATIENT));
+    lost.wait_for_status(&format!(
+        "`node.invalid:{}` of the Redis Cluster does not resolve",
+        nodes[0].address.port()
+    ));
 }
 
 #[test]

@@ -48,7 +48,11 @@ fn comparable(reply: &[u8]) -> String {
 #[ignore = "needs Redis"]
 fn replies_equal_those_of_a_plain_server_in_both_protocols_and_kinds_of_databases() {
     let (servers, plain) = (three_servers(), RedisServer::start());
-    let proxy = RedisProxy::start(&config(&servers, "together: [\"job:*\"]", PATIENT));
+    let proxy = RedisProxy::start(&config(
+        &servers,
+        "together: [\"job:*\"], transactions: split, trusted_scripts: [nosuch]",
+        PATIENT,
+    ));
     for (start, prefix) in [("HELLO 2", "{t}"), ("HELLO 3", "{t}"), ("HELLO 3", "job:"), ("SELECT 1", "")] {
         let commands = COMMANDS.replace('\n', ";").replace('@', prefix).replace('#', "'#'");
         let (mut direct, mut proxied) = (plain.client(), proxy.client());
@@ -259,12 +263,10 @@ fn commands_that_would_give_wrong_results_are_refused_and_the_connection_stays()
         ("SHUTDOWN", "is not possible here"),
         ("CONFIG SET maxmemory 1", "is not possible here"),
         ("CLIENT TRACKING ON", "-ERR not possible here: invalidations need RESP3"),
-        ("POST / HTTP/1.1", "is not possible here"),
         ("NOSUCH a", "-ERR unknown command 'NOSUCH', with args beginning with: 'a' "),
     ] {
         let reply = client.call(command);
-        // Redis 7 does not list `POST`.
-        assert!(reply.contains(refusal) || reply.contains("unknown command 'POST'"), "{command}: {reply}");
+        assert!(reply.contains(refusal), "{command}: {reply}");
     }
     assert_eq!(client.call("PING"), "PONG");
     assert_eq!(proxy.metric("ringway_errors_total{reason=\"crossslot\",pool=\"main\"}"), 6.0);

@@ -1,7 +1,7 @@
 //! Keys that are on another server than their place are found, brought there, and never deleted unnoticed.
 
 use super::client::assert_has;
-use super::servers::{PATIENT, RedisProxy, RedisServer, config, three_servers};
+use super::servers::{PATIENT, RedisProxy, RedisServer, config, key_on, three_servers};
 use crate::support::refused;
 
 /// Many more keys than a sample has.
@@ -62,21 +62,27 @@ fn move_deletes_a_hidden_key_only_with_its_flag() {
     proxy.client().fill(100);
     let key = keys_of(&servers[1], 1).remove(0);
     let (both, first) = (config(&servers, "", PATIENT), config(&servers[..1], "", PATIENT));
-    let has_key = || servers[0].client().call(&format!("EXISTS {key}")) == "1";
 
     displace(&key, &servers[1], &servers[0]);
     proxy.reload(&first);
     let digest = proxy.offered_digest("r2 is taken out");
     assert_has(&refused(&["commit", &digest, "--move", "--admin", &proxy.admin]), "`--delete-hidden`");
 
-    // The key arrives after the preview. The mover cannot greet its target before that.
+    // Among many keys, the preview's sample lacks the last ones of a scan.
     displace(&key, &servers[0], &servers[1]);
-    servers[0]
-        .client()
-        .call("ACL SETUSER default -client +client|setname +client|info +client|list +client|kill");
+    proxy.client().call_each(0..KEYS, &format!("SET {{{}}}# 1", key_on(&servers[0])));
+    let stays_unseen = |key: &String| {
+        displace(key, &servers[1], &servers[0]);
+        let is_seen =
+            servers[0].client().call(&format!("SCAN 0 COUNT {} MATCH {key}", KEYS / 2)).contains(key);
+        if is_seen {
+            displace(key, &servers[0], &servers[1]);
+        }
+        !is_seen
+    };
+    let key = keys_of(&servers[1], 30).into_iter().find(stays_unseen).unwrap();
+    let has_key = || servers[0].client().call(&format!("EXISTS {key}")) == "1";
     proxy.operate(&["commit", &digest, "--move"]);
-    displace(&key, &servers[1], &servers[0]);
-    servers[0].client().call("ACL SETUSER default +client");
     let status =
         proxy.wait_for_status(&format!("r1 has hidden keys that the move would delete, such as `{key}`"));
     assert_has(&status, "--move --delete-hidden`");
@@ -88,6 +94,44 @@ fn move_deletes_a_hidden_key_only_with_its_flag() {
     proxy.begin_move_with(&first, &["--delete-hidden"]);
     proxy.finish_move();
     assert_eq!((has_key(), proxy.client().found(100)), (false, 99));
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn commit_without_a_flag_hides_no_key() {
+    let mut servers = three_servers();
+    let proxy = RedisProxy::in_front_of(&servers[..1]);
+    proxy.reload(&config(&servers[..2], "", PATIENT));
+    proxy.operate(&["commit", &proxy.offered_digest("r2 is new")]);
+    proxy.finish_move();
+    proxy.client().fill(100);
+
+    let refusal = |part| refused(&["commit", &proxy.offered_digest(part), "--admin", &proxy.admin]);
+    proxy.reload(&config(&servers, "", PATIENT));
+    assert_has(&refusal("r3 is new"), "`--abandon-keys`");
+    proxy.reload(&config(&servers[..2], "together: ['k*']", PATIENT));
+    assert_has(&refusal("`redis.together`"), "has keys");
+    assert_eq!(proxy.client().found(100), 100);
+
+    servers[1].process.kill();
+    proxy.reload(&config(&servers[..1], "", PATIENT));
+    proxy.wait_for_status("r2 cannot be used");
+    assert_has(&refusal("r2 is taken out"), "r2 cannot be asked for its keys");
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn move_is_refused_at_once_if_a_server_forbids_one_of_its_commands() {
+    let servers = [RedisServer::start(), RedisServer::start()];
+    let proxy = RedisProxy::in_front_of(&servers[..1]);
+    proxy.client().fill(100);
+    proxy.reload(&config(&servers, "", PATIENT));
+    let commit = ["commit", &proxy.offered_digest("r2 is new"), "--move", "--admin", &proxy.admin];
+    for (server, command) in [(0, "CLIENT"), (1, "CLIENT"), (0, "UNLINK")] {
+        servers[server].client().call(&format!("ACL SETUSER default -{command}"));
+        assert_has(&refused(&commit), &format!("r{} refuses `{command}", server + 1));
+        servers[server].client().call(&format!("ACL SETUSER default +{command}"));
+    }
 }
 
 #[test]

@@ -35,7 +35,7 @@ fn preview_of_a_second_server_names_a_script_that_declares_no_key() {
 
 #[test]
 #[ignore = "needs Redis"]
-fn script_without_keys_goes_to_the_group_of_an_argument_or_is_refused_or_named() {
+fn script_without_keys_goes_to_the_group_of_an_argument_or_is_refused() {
     let servers = three_servers();
     let groups = ["a", "b", "c", "d", "e", "f"];
     let proxy = RedisProxy::start(&config(
@@ -60,15 +60,15 @@ fn script_without_keys_goes_to_the_group_of_an_argument_or_is_refused_or_named()
         );
     }
     assert_has(&client.call(&format!("EVAL {count} 0 a:* b:*")), "-CROSSSLOT");
-    assert_eq!(client.call("EVAL 'return redis.call(\"INCR\", \"counter\")' 0"), "1");
-    proxy.wait_for_status("names no key, so it sees the data of only one server");
+    assert_has(&client.call("EVAL 'return redis.call(\"INCR\", \"counter\")' 0"), "-UNDECLARED");
 }
 
 #[test]
 #[ignore = "needs Redis"]
 fn script_without_keys_keeps_its_server_inside_a_transaction() {
     let servers = three_servers();
-    let proxy = RedisProxy::in_front_of(&servers);
+    let settings = "transactions: split, trusted_scripts: [ca36bb9246dc20b7ce6f8336f68882dae4253575]";
+    let proxy = RedisProxy::start(&config(&servers, settings, PATIENT));
     let transaction = "MULTI; SET k# 1; EVAL 'return redis.call(\"INCR\", \"ids\")' 0; EXEC";
     let mut client = proxy.client();
     for number in 1..=12 {
@@ -120,7 +120,7 @@ fn addresses_for_cluster_clients_add_up_to_the_pool() {
     let servers = three_servers();
     let proxy = RedisProxy::start(&config(
         &servers,
-        "cluster_listen: [\"127.0.0.1:0\", \"127.0.0.1:0\", \"127.0.0.1:0\"]",
+        "cluster_listen: [\"127.0.0.1:0\", \"127.0.0.1:0\", \"127.0.0.1:0\"], trusted_scripts: [one]",
         PATIENT,
     ));
     let mut subscriber = proxy.client();

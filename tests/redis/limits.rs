@@ -246,3 +246,17 @@ fn commands_beyond_the_open_ones_of_a_client_wait_behind_those_of_others() {
         (1..=count).for_each(|length| assert_eq!(greedy.read(), length.to_string()));
     }
 }
+
+#[test]
+#[ignore = "needs Redis"]
+fn body_of_an_http_request_is_not_executed() {
+    let servers = [RedisServer::start()];
+    let proxy = RedisProxy::in_front_of(&servers);
+    for method in ["POST", "PUT", "GET"] {
+        let mut client = proxy.client();
+        let request = format!("{method} / HTTP/1.1\r\nHost: a\r\n\r\nSET written 1\r\nQUIT\r\n");
+        std::io::Write::write_all(&mut client.socket, request.as_bytes()).unwrap();
+        while client.read() != "closed" {}
+        assert_eq!(proxy.client().call("EXISTS written"), "0", "{method}");
+    }
+}

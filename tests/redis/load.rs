@@ -65,7 +65,8 @@ fn misses_and_moved_keys_of_a_commit_equal_the_counts_of_the_servers() {
     let servers = [(); 4].map(|()| RedisServer::with("slowlog-log-slower-than 0\nslowlog-max-len 100000\n"));
     let proxy = RedisProxy::in_front_of(&servers[..3]);
     proxy.reload(&config(&servers, "", PATIENT));
-    let commit = format!("1s=ringway commit {}", proxy.offered_digest("r4 is new and gets no keys"));
+    let commit =
+        format!("1s=ringway commit {} --abandon-keys", proxy.offered_digest("r4 is new and gets no keys"));
     let target = format!("--target=redis://{}", proxy.addresses[0]);
     let common = ["load", &target, "--keys=50", "--rate=100", "--preload", "--read-ratio=1", "--timeout=3m"];
     let more = ["--duration=3s", "--json=-", "--admin", &proxy.admin, "--at", &commit];

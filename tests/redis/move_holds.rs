@@ -49,7 +49,7 @@ fn commands_that_wait_during_a_hold_get_the_replies_of_one_server() {
         for client in &mut begun {
             assert_eq!([(); 3].map(|()| client.read()), ["OK", "OK", "QUEUED"]);
         }
-        source.client().call("ACL SETUSER default -pttl");
+        source.client().call("ACL SETUSER default -pttl +pttl|ringway:trial");
         proxy.begin_move(&config(&servers, rules, PATIENT));
         let _straggler = await_slow_hold(&proxy, source);
         source.client().call("CONFIG RESETSTAT");
@@ -118,7 +118,7 @@ fn hold_of_a_cache_that_is_evicted_and_written_back_ends_its_attempt() {
     let servers = [RedisServer::start(), RedisServer::start()];
     let (proxy, source) = (RedisProxy::in_front_of(&servers[..1]), &servers[0]);
     proxy.client().fill(KEYS);
-    source.client().call("ACL SETUSER default -pttl");
+    source.client().call("ACL SETUSER default -pttl +pttl|ringway:trial");
     proxy.reload(&config(&servers, "", PATIENT));
     proxy.operate(&["commit", &proxy.offered_digest("warning: "), "--move", "--allow-eviction"]);
     // The fence kills this connection, so a reply comes from before its end.

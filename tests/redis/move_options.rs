@@ -35,7 +35,7 @@ fn key_beyond_the_limit_refuses_or_pauses_the_move_and_is_copied_once_with_a_hig
         );
     }
     // The preview misses the key.
-    old.client().call("ACL SETUSER default -memory -pttl");
+    old.client().call("ACL SETUSER default -memory -pttl +pttl|ringway:trial");
     proxy.operate(&["commit", &digest, "--move", "--hold-max", "100ms"]);
     old.client().call("ACL SETUSER default +memory +pttl");
     let digest = proxy.offered_digest("the move has paused itself: the key `log` of database 0 would make");
@@ -55,7 +55,7 @@ fn cache_moves_with_the_usage_of_its_keys_although_its_records_are_evicted() {
         let [old, new] =
             [(); 2].map(|()| RedisServer::with(&format!("maxmemory 1gb\nmaxmemory-policy allkeys-{policy}")));
         let (proxy, mut client) = (RedisProxy::start(&config([&old], "", PATIENT)), old.client());
-        client.call("SET key 1; ACL SETUSER default -pttl");
+        client.call("SET key 1; ACL SETUSER default -pttl +pttl|ringway:trial");
         client.send("DUMP key");
         let dump = client.read_bytes().unwrap();
         let restore = [

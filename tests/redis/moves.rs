@@ -19,7 +19,7 @@ fn stalled_move() -> ([RedisServer; 2], RedisProxy) {
     let proxy = RedisProxy::in_front_of(&servers[..1]);
     proxy.client().fill(KEYS);
     // A preview does not need this command, and a copy does.
-    servers[0].client().call("ACL SETUSER default -pttl");
+    servers[0].client().call("ACL SETUSER default -pttl +pttl|ringway:trial");
     proxy.begin_move(&config(&servers, "", PATIENT));
     servers[1].client().call("CONFIG SET maxmemory 1");
     servers[0].client().call("ACL SETUSER default +pttl");
@@ -33,7 +33,7 @@ fn stalled_clean_up(lines_of_target: &str) -> ([RedisServer; 2], RedisProxy) {
     let servers = [RedisServer::start(), RedisServer::with(lines_of_target)];
     let proxy = RedisProxy::in_front_of(&servers[..1]);
     proxy.client().fill(KEYS);
-    servers[0].client().call("ACL SETUSER default -pttl -unlink");
+    servers[0].client().call("ACL SETUSER default -pttl +pttl|ringway:trial -unlink +unlink|ringway:trial");
     proxy.begin_move_with(&config(&servers[1..], "", PATIENT).replace("r1:", "r2:"), &["--delete-hidden"]);
     proxy.operate(&["pause"]);
     eventually("no mover can empty the target", || {
@@ -228,7 +228,7 @@ fn move_to_a_full_server_waits_and_can_be_paused_and_resumed() {
 fn pause_and_resume_take_effect_just_after_an_order_at_another_proxy() {
     let servers = [RedisServer::start(), RedisServer::start()];
     let [one, other] = [(); 2].map(|()| RedisProxy::in_front_of(&servers[..1]));
-    servers[0].client().call("ACL SETUSER default -pttl");
+    servers[0].client().call("ACL SETUSER default -pttl +pttl|ringway:trial");
     one.client().fill(100);
     one.begin_move(&config(&servers, "", PATIENT));
     for (proxy, order) in [(&other, "pause"), (&one, "resume")].repeat(5) {
@@ -338,7 +338,7 @@ fn preview_names_the_amount_the_largest_keys_and_the_leftovers() {
     proxy.reload(&config([&new], "", PATIENT).replace("r1:", "r2:"));
     let status = proxy.wait_for_status("to move about 30000 keys (");
     for part in [
-        " MB); without",
+        " MB); of about",
         "the largest that move are `large` (",
         "hold would be about",
         "deletes about 1 hidden",
@@ -475,8 +475,9 @@ fn pool_of_one_server_behaves_like_one_server_while_that_is_replaced() {
 fn returning_server_gets_the_present_functions_and_each_proxy_waits_for_the_move() {
     let servers = [RedisServer::start(), RedisServer::start()];
     assert_eq!([0, 1].map(|at| servers[at].client().load_function("app", at)), ["app"; 2]);
-    let [proxy, other] = [(); 2].map(|()| RedisProxy::in_front_of(&servers[..1]));
-    proxy.begin_move(&config(&servers, "", PATIENT));
+    let file = |count| config(&servers[..count], "trusted_scripts: [app]", PATIENT);
+    let [proxy, other] = [(); 2].map(|()| RedisProxy::start(&file(1)));
+    proxy.begin_move(&file(2));
     other.operate(&["status", "--wait"]);
     assert!(!servers[0].client().call("GET ringway:record").contains("\"stage\""));
     assert_eq!(other.client().call_each(0..20, "FCALL app 1 k#"), ["0"; 20]);

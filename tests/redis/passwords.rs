@@ -1,4 +1,4 @@
-//! Passwords rotate without a reload.
+//! Passwords rotate without a reload, and the clients of a removed user are closed.
 
 use std::fs;
 use std::process::Stdio;
@@ -107,4 +107,30 @@ fn both_passwords_rotate_ten_times_under_an_audit_without_a_failed_command() {
             report.lines().find(|line| line.contains("errors")).unwrap_or_default()
         );
     }
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn reload_closes_the_connections_that_its_users_do_not_admit() {
+    let server = RedisServer::start();
+    let proxy = RedisProxy::start(&config([&server], "", PATIENT));
+    let mut anonymous = proxy.client();
+    assert_eq!(anonymous.call("PING"), "PONG");
+    proxy.reload(&config([&server], "users: { app: one, former: two }", PATIENT));
+    assert_eq!(anonymous.read(), "closed");
+
+    let log_in = |login: &str| {
+        let mut client = proxy.client();
+        (client.call(&format!("AUTH {login}")) == "OK").then_some(client)
+    };
+    let [mut app, idle, mut subscribed, mut blocked] =
+        ["app one", "former two", "former two", "former two"].map(|it| eventually(it, || log_in(it)).0);
+    subscribed.call("SUBSCRIBE news");
+    blocked.send("BLPOP jobs 0");
+    let has_blocked = |count: &str| (server.client().info("blocked_clients") == count).then_some(());
+    eventually("the client waits", || has_blocked("1"));
+    proxy.reload(&config([&server], "users: { app: one }", PATIENT));
+    assert_eq!([idle, subscribed, blocked].map(|mut client| client.read()), ["closed"; 3]);
+    eventually("the wait ends", || has_blocked("0"));
+    assert_eq!(app.call("RPUSH jobs a; LLEN jobs"), "1; 1");
 }

@@ -175,7 +175,7 @@ fn swapped_addresses_and_servers_of_another_pool_get_no_commands() {
 #[ignore = "needs Redis"]
 fn record_survives_commands_that_delete_all_keys_and_functions() {
     let servers = three_servers();
-    let mut proxy = RedisProxy::in_front_of(&servers);
+    let mut proxy = RedisProxy::start(&config(&servers, "transactions: split", PATIENT));
     let mut client = proxy.client();
     client.fill(50);
     assert_eq!(client.call("FLUSHALL; MULTI; FLUSHDB; EXEC; DBSIZE"), "OK; OK; QUEUED; [OK]; 0");

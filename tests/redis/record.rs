@@ -67,7 +67,8 @@ fn commit_that_a_server_refuses_changes_no_routing_and_leaves_no_offer() {
     let before = servers.each_ref().map(record_of);
     servers[2].client().call("CONFIG SET min-replicas-to-write 1");
     proxy.reload(&config(&servers, "", PATIENT));
-    let error = refused(&["commit", &proxy.offered_digest("r3 is new"), "--admin", &proxy.admin]);
+    let error =
+        refused(&["commit", &proxy.offered_digest("r3 is new"), "--abandon-keys", "--admin", &proxy.admin]);
     assert_has(&error, "r3 cannot take the record");
     assert_eq!(proxy.client().found(KEYS), KEYS);
     eventually("the offer is withdrawn", || (servers.each_ref().map(record_of) == before).then_some(()));
@@ -179,7 +180,7 @@ fn user_with_a_key_prefix_gets_format_1_and_a_commit_names_the_missing_right() {
     });
     proxy.reload(&config(&servers, "", PATIENT));
     assert_has(
-        &refused(&["commit", &proxy.offered_digest("r3 is new"), "--admin", &proxy.admin]),
+        &refused(&["commit", &proxy.offered_digest("r3 is new"), "--abandon-keys", "--admin", &proxy.admin]),
         "`~ringway:*`",
     );
     assert_eq!(client.found(KEYS), KEYS);
@@ -242,7 +243,8 @@ fn commit_refuses_a_second_address_of_a_member() {
     let proxy = RedisProxy::in_front_of(&servers);
     let second = format!("r2: \"127.0.0.2:{}\", r1:", servers[0].address.port());
     proxy.reload(&config(&servers, "", PATIENT).replace("r1:", &second));
-    let error = refused(&["commit", &proxy.offered_digest("r2 is new"), "--admin", &proxy.admin]);
+    let error =
+        refused(&["commit", &proxy.offered_digest("r2 is new"), "--abandon-keys", "--admin", &proxy.admin]);
     assert_has(&error, "r1 and r2 are two addresses of one server");
 }
 

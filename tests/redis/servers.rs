@@ -198,7 +198,7 @@ impl RedisProxy {
 
     /// Commits the change that `ringway status` offers after this text.
     pub(crate) fn commit_offer(&self, part: &str) {
-        self.operate(&["commit", &self.offered_digest(part)]);
+        self.operate(&["commit", &self.offered_digest(part), "--abandon-keys"]);
     }
 
     /// Loads a file, and begins the move that `ringway status` then offers.

@@ -11,19 +11,24 @@ fn wait_for_blocked_clients(proxy: &RedisProxy, count: usize) {
 
 #[test]
 #[ignore = "needs Redis"]
-fn transaction_over_partitions_is_split_unless_it_is_strict_or_watched() {
+fn transaction_over_partitions_is_refused_unless_it_may_be_split_and_is_not_watched() {
     let servers = three_servers();
-    let proxy = RedisProxy::in_front_of(&servers);
-    let mut client = proxy.client();
+    let mut splitting = RedisProxy::start(&config(&servers, "transactions: split", PATIENT));
     let commands = "MULTI; INCR a; INCR b; INCR c; EXEC; MGET a b c";
-    assert_eq!(client.call(commands), "OK; QUEUED; QUEUED; QUEUED; [1 1 1]; [1 1 1]");
-    let watched = client.call(&format!("WATCH a; {commands}"));
-    let strict =
-        RedisProxy::start(&config(&servers, "transactions: strict", PATIENT)).client().call(commands);
-    for replies in [watched, strict] {
-        assert_has(&replies, "QUEUED; -CROSSSLOT");
+    assert_eq!(splitting.client().call(commands), "OK; QUEUED; QUEUED; QUEUED; [1 1 1]; [1 1 1]");
+    let watched = splitting.client().call(&format!("WATCH a; {commands}"));
+    splitting.process.stop();
+    let proxy = RedisProxy::in_front_of(&servers);
+    let strict = proxy.client().call(commands);
+    for remedy in [r#"`together: [["a*", "b*"]]`"#, "a database of its own", "`transactions: split`"] {
+        assert_has(&strict, remedy);
+    }
+    assert!(!watched.contains("split"), "{watched}");
+    let flush = proxy.client().call("MULTI; INCR a; FLUSHDB; EXEC; MGET a b c");
+    for replies in [watched, strict, flush] {
         assert!(replies.contains("-EXECABORT") && replies.ends_with("[1 1 1]"), "{replies}");
     }
+    assert_has(&proxy.client().call("MULTI; INCR a; DBSIZE; EXEC"), "[2 3]");
 }
 
 #[test]

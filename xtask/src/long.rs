@@ -106,7 +106,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "zones" => zones(),
         "redis-passwords" => redis_passwords(),
         "redis-moves" => redis_moves(),
-        "redis-seeds" => ["redis", "redis-moves", "redis-reads"]
+        "redis-seeds" => ["redis", "redis-moves", "redis-reads", "redis-transactions"]
             .iter()
             .try_for_each(|scenario| sim::seeds(scenario, REDIS_SEEDS)),
         "busy-servers" => busy_servers(),
@@ -194,7 +194,7 @@ fn unknown(problem: &str) -> Result<()> {
          store-moves [webdav|s3|command] [planned|crashes]  real stores grow and shrink under load; needs micromamba\n  \
          store-speed [small|large|latency|hop|scale]  moves beside rclone, and a companion beside nginx; needs micromamba\n  \
          store-seeds  {STORE_SEEDS} simulated schedules of companions that move the values of unchanged stores\n  \
-         redis-seeds  {REDIS_SEEDS} simulated schedules of two proxies in front of Redis, with moves, and with readers\n  \
+         redis-seeds  {REDIS_SEEDS} simulated schedules of two proxies in front of Redis, with moves, readers, and transfers\n  \
          companions   100 companions: the time of a join, memory and CPU time; {COMPANION_SEEDS} simulated schedules\n  \
          busy-servers warm caches and waits with `busy`, beside HAProxy and Envoy; keys from the bodies of `openai`\n  \
          hot-keys     the load and the hit rate of nginx caches with `spread`, beside HAProxy and Envoy\n  \

@@ -184,7 +184,7 @@ async fn change(
     let map = sources.snapshot.load();
     let by = format!("{peer} at {}", sources.id);
     match page {
-        AdminPage::Commit(digest) => json_or_refusal(commit(sources, &map, digest, &by).await),
+        AdminPage::Commit(digest) => json_or_refusal(commit(sources, &map, digest, &body, &by).await),
         AdminPage::CommitAndMove(digest) => {
             json_or_refusal(protocols::commit_and_move(sources, digest, &body, &by).await)
         }
@@ -246,6 +246,7 @@ async fn commit(
     sources: &AdminSources,
     map: &Map,
     digest: &str,
+    body: &[u8],
     by: &str,
 ) -> Result<CommitView, AdminRefusal> {
     // A table and a pool may have the same name.
@@ -254,7 +255,7 @@ async fn commit(
     {
         return result;
     }
-    match protocols::commit(sources, digest, by).await {
+    match protocols::commit(sources, digest, body, by).await {
         Some(result) => result,
         None => plans::commit(sources, map, digest, by).await,
     }

@@ -8,6 +8,7 @@ use ringway_dispatch::{CommitFailure, KeyLocation, PoolProtocol};
 use ringway_member::clock::wall_generation;
 use ringway_topology::Map;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use crate::answer::AdminRefusal;
 use crate::api::{Explanation, OldProcessView};
@@ -17,6 +18,13 @@ use crate::{AdminSources, CommitView, PauseView};
 /// An old process closes its idle connections 10 s after the takeover. The rest is a margin.
 const OLD_PROCESS_REQUESTS_MS: u64 = 12_000;
 const OLD_PROCESS_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The body of `/v1/plans/{digest}/commit`, for a pool.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct CommitRequest {
+    abandon_keys: bool,
+}
 
 /// The body of `/v1/plans/{digest}/move`.
 #[derive(Default, Deserialize)]
@@ -62,13 +70,28 @@ fn has_finding_with(protocol: &dyn PoolProtocol, digest: &str) -> bool {
 pub(super) async fn commit(
     sources: &AdminSources,
     digest: &str,
+    body: &[u8],
     by: &str,
 ) -> Option<Result<CommitView, AdminRefusal>> {
     let protocol = of_digest(sources, digest)?;
+    let request: CommitRequest = match optional_body(body, "send no body, or `abandon_keys`") {
+        Ok(request) => request,
+        Err(refusal) => return Some(Err(refusal)),
+    };
     if !protocol.traits().supervises_backends() {
         wait_for_old_processes(sources).await;
     }
-    Some(committed(sources, protocol.commit(digest)?.await, &*protocol, digest, by))
+    let commit =
+        if request.abandon_keys { protocol.commit_and_abandon(digest) } else { protocol.commit(digest) };
+    Some(committed(sources, commit?.await, &*protocol, digest, by))
+}
+
+fn optional_body<T: Default + DeserializeOwned>(body: &[u8], next: &str) -> Result<T, AdminRefusal> {
+    if body.is_empty() {
+        return Ok(T::default());
+    }
+    serde_json::from_slice(body)
+        .map_err(|error| AdminRefusal::bad_request("bad_body", error.to_string(), next))
 }
 
 /// Waits until no process from before a hot restart takes new requests. It would send them to the former owners.
@@ -87,14 +110,9 @@ pub(super) async fn commit_and_move(
     body: &[u8],
     by: &str,
 ) -> Result<CommitView, AdminRefusal> {
-    let request = if body.is_empty() { Ok(MoveRequest::default()) } else { serde_json::from_slice(body) };
-    let request: MoveRequest = request.map_err(|error| {
-        AdminRefusal::bad_request(
-            "bad_body",
-            error.to_string(),
-            "send no body, or some of `hold_max_ms`, `allow_eviction`, `allow_scripts` and `delete_hidden`",
-        )
-    })?;
+    let next =
+        "send no body, or some of `hold_max_ms`, `allow_eviction`, `allow_scripts` and `delete_hidden`";
+    let request: MoveRequest = optional_body(body, next)?;
     let mut flags = MoveFlags::default();
     flags.hold_max = request.hold_max_ms.map(Duration::from_millis);
     flags.allows_eviction = request.allow_eviction;

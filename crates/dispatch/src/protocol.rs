@@ -54,6 +54,11 @@ pub trait PoolProtocol: Send + Sync {
         None
     }
 
+    /// Like [`Self::commit`], but the operator gives up the keys that get another backend.
+    fn commit_and_abandon<'c>(&'c self, digest: &'c str) -> Option<Commit<'c>> {
+        self.commit(digest)
+    }
+
     /// Like [`Self::commit`], but the keys move to their new backends. `None`: the protocol moves no keys.
     fn commit_and_move<'c>(&'c self, _digest: &'c str) -> Option<Commit<'c>> {
         None

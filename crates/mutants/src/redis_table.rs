@@ -1,11 +1,16 @@
 //! The mutants of `ringway-redis-core`. An edit names a file in `crates/redis-core/src/`; `table.rs` explains the rest.
 //! The numbers are those of the rules in docs/internals/redis.md. A name that begins with `Move` needs a run with moves,
-//! and one with `Read` a run with readers.
+//! one with `Read` a run with readers, and one with `Transfer` a run with transfers.
 
 use crate::table::{Edit, mutants};
 
 mutants! {
     RedisMutant:
+
+    /// 13: A transaction with keys in several partitions is sent in parts.
+    TransferIsSplit {
+        "transactions.rs": "parts <= 1" => "parts <= 1 || {on}",
+    }
 
     /// 1: A proxy connects to every address in a record.
     TrustsRecordedAddresses {

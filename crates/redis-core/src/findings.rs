@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use ringway_reason::failure::Failure;
 use ringway_reason::finding::{Code, Finding, Severity, Subject};
-use ringway_resp::keys::KeyRules;
 use ringway_resp::{merge, modules};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -128,8 +127,8 @@ pub(crate) fn of_layout(
     let fault = format!("the stored layout stays active until a commit: {}", changes.join("; "));
     let commit = move_offer(&digest).unwrap_or_else(|obstacle| {
         format!(
-            "remove what prevents a move: {obstacle}; only if stored keys may be lost, run `ringway commit {digest}`; a \
-             pool with `redis.cache: true` needs no commit, and moves no keys"
+            "remove what prevents a move: {obstacle}; only if stored keys may be lost, run `ringway commit {digest} \
+             --abandon-keys`; a pool with `redis.cache: true` needs no commit, and moves no keys"
         )
     });
     // A proxy cannot tell a new list from one that has missed a commit.
@@ -200,7 +199,7 @@ pub(crate) fn of_usage(usage: &Usage, script_age: Duration) -> impl Iterator<Ite
             "the script or function `{}` names no key, so it sees the data of only one server",
             digest.escape_debug()
         );
-        let remedy = "let it declare its keys, or give the application a whole database";
+        let remedy = "let it declare its keys";
         Finding::warning(Code::UndeclaredKeys, Subject::Pool, fault, remedy)
     });
     let untracked = usage.untracked_server.as_ref().map(|name| {
@@ -220,14 +219,6 @@ pub(crate) fn of_usage(usage: &Usage, script_age: Duration) -> impl Iterator<Ite
         Finding::warning(Code::PasswordRefused, Subject::Backend(name.clone()), fault, remedy)
     });
     pause.into_iter().chain(script).chain(untracked).chain(replica).chain(password)
-}
-
-/// The warning about scripts that clients have lately begun to use, and that a later move would part from their keys.
-pub(crate) fn of_new_scripts(usage: &Usage, now: Duration, rules: &KeyRules) -> Option<Finding> {
-    let suspects = usage.scripts.ungrouped_since(now.saturating_sub(NOTICE_TIME), rules)?;
-    let fault = format!("{}, and a move would leave such keys behind", suspects.fault());
-    let remedy = format!("{}; docs/guide/redis-moves.md has the steps for stored keys", suspects.remedy());
-    Some(Finding::warning(Code::UndeclaredKeys, Subject::Pool, fault, remedy))
 }
 
 /// The warnings about settings and functions that not all members have.
@@ -367,7 +358,7 @@ fn of_identity(settings: &Settings, keeper: &Keeper, watcher: &Watcher) -> Optio
         let failure = Failure::of_error(&trouble.problem);
         let remedy = match trouble.kind {
             _ if watcher.is_unconfirmed() => {
-                "list it if it belongs to this pool; otherwise commit the list, which leaves it out"
+                "list it if it belongs to this pool; otherwise commit the list with `--abandon-keys`, which leaves it out"
                     .to_owned()
             }
             _ if watcher.listed.unusable_address().is_some() => {

@@ -195,6 +195,7 @@ pub(crate) fn text_of<'r>(command: &str, reply: Reply<'r>) -> Result<std::borrow
 }
 
 /// Whether a server does not have a command, or does not let this user send it.
-pub(crate) fn is_forbidden(reply: Reply<'_>) -> bool {
+#[must_use]
+pub fn is_forbidden(reply: Reply<'_>) -> bool {
     [b"-NOPERM".as_slice(), b"-ERR unknown command"].iter().any(|start| reply.0.starts_with(start))
 }

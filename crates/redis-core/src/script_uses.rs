@@ -1,13 +1,12 @@
 //! The scripts in use that may build keys.
 //!
-//! A built key is stored at the server that runs the script, whatever its own place is. A move follows the places, so it
-//! parts the two. A whole database and a hash tag prevent that, and so does a group of `redis.together` that has all keys.
+//! A built key is stored at the server that runs the script, whatever its own place is. Other commands and a move follow
+//! the places. A whole database and a hash tag prevent that, and so does a group of `redis.together` that has all keys.
 //!
 //! No text proves that a group has all keys. But on several servers, the keys that it lacks become hidden ones. So a group
 //! counts for a move only if it has been in force there, and if the preview finds no hidden key.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use ringway_resp::keys::{KeyRules, hash_tag, prefix_pattern, together_setting};
 
@@ -39,9 +38,8 @@ pub struct ScriptCall<'a> {
     pub rules: &'a KeyRules,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct ScriptUse {
-    first_called_at: Duration,
     literal_prefixes: Option<Vec<String>>,
     /// The longest prefix that all keys of a kind have shared.
     prefixes: BTreeMap<KeyKind, Vec<u8>>,
@@ -52,6 +50,37 @@ struct KeyKind {
     database: u8,
     /// The pattern of `redis.together` that has matched the keys, or else their [`prefix_pattern`].
     pattern: Option<String>,
+}
+
+impl ScriptCall<'_> {
+    /// Whether the keys that the script builds belong to the server of the call, as far as its text shows.
+    #[must_use]
+    pub fn is_confined(self) -> bool {
+        if !self.rules.is_spread(self.database) || hash_tag(self.key).is_some() {
+            return true;
+        }
+        let group = self.rules.group_of(self.key);
+        group.is_some()
+            && self.literals().all(|literal| self.rules.group_of_prefix(literal.as_bytes()) == group)
+    }
+
+    /// The error for a call that is not [confined](Self::is_confined).
+    #[must_use]
+    pub fn refusal(self) -> String {
+        let group = match group_setting(self.key, self.literals()) {
+            Some(setting) => format!("write {setting} with a pattern for each of its keys"),
+            None => "let it declare a key of a group in `together`".to_owned(),
+        };
+        format!(
+            "UNDECLARED ringway: the script `{}` may build keys; {group}, or give the application a database of its own; \
+             if it builds none, add it to `trusted_scripts`",
+            self.name.escape_debug()
+        )
+    }
+
+    fn literals(&self) -> impl Iterator<Item = &String> {
+        self.literal_prefixes.into_iter().flatten()
+    }
 }
 
 impl ScriptUses {
@@ -68,12 +97,8 @@ impl ScriptUses {
     }
 
     /// Notes a call that [is new](Self::is_new).
-    pub fn add(&mut self, now: Duration, call: ScriptCall<'_>) {
-        let known = self.0.entry(call.name.to_owned()).or_insert_with(|| ScriptUse {
-            first_called_at: now,
-            literal_prefixes: None,
-            prefixes: BTreeMap::new(),
-        });
+    pub fn add(&mut self, call: ScriptCall<'_>) {
+        let known = self.0.entry(call.name.to_owned()).or_default();
         if let Some(literal_prefixes) = call.literal_prefixes {
             known.literal_prefixes = Some(literal_prefixes.to_vec());
         }
@@ -93,14 +118,6 @@ impl ScriptUses {
     #[must_use]
     pub fn has(&self, name: &str) -> bool {
         self.0.contains_key(name)
-    }
-
-    /// The known scripts with declared keys that were first called at this time or later, and lack a group in these rules.
-    pub(crate) fn ungrouped_since(&self, since: Duration, rules: &KeyRules) -> Option<Suspects> {
-        self.suspects(rules, |script, kind, prefix| {
-            let is_recent = script.literal_prefixes.is_some() && script.first_called_at >= since;
-            is_recent && !prefix.is_empty() && !script.is_grouped(rules, kind, prefix)
-        })
     }
 
     /// The scripts that a move may part from their keys.
@@ -140,7 +157,7 @@ impl ScriptUses {
             {
                 is_named = true;
                 if !script.is_grouped(rules, kind, prefix) {
-                    suspects.groups.extend(script.group_for(prefix));
+                    suspects.groups.extend(group_setting(prefix, script.literal_prefixes.iter().flatten()));
                 }
             }
             if is_named {
@@ -176,14 +193,14 @@ impl ScriptUse {
         let mut literal_prefixes = self.literal_prefixes.iter().flatten();
         group.is_some() && literal_prefixes.all(|literal| rules.group_of_prefix(literal.as_bytes()) == group)
     }
+}
 
-    /// The setting that would group this script's keys with a prefix.
-    fn group_for(&self, prefix: &[u8]) -> Option<String> {
-        // Without a key that matches it, a group would not take the script along.
-        let mut patterns = BTreeSet::from([prefix_pattern(prefix)?]);
-        patterns.extend(self.literal_prefixes.iter().flatten().map(|literal| format!("{literal}*")));
-        Some(format!("`{}`", together_setting(patterns.iter().map(String::as_str))))
-    }
+/// The setting that would group a script's key, and the prefixes in the script's text.
+fn group_setting<'a>(key: &[u8], literal_prefixes: impl Iterator<Item = &'a String>) -> Option<String> {
+    // Without a key that matches it, a group would not take the script along.
+    let mut patterns = BTreeSet::from([prefix_pattern(key)?]);
+    patterns.extend(literal_prefixes.map(|literal| format!("{literal}*")));
+    Some(format!("`{}`", together_setting(patterns.iter().map(String::as_str))))
 }
 
 /// Some scripts, and the groups that they lack.
@@ -211,7 +228,7 @@ impl Suspects {
     pub(crate) fn remedy(&self) -> String {
         let groups: Vec<&str> = self.groups.iter().take(NAMED_MAX).map(String::as_str).collect();
         let rule = "each needs a whole database, or one group in `redis.together` that matches all its keys, and a declared \
-                    key or an argument of each call";
+                    key or an argument of each call, or else an entry in `redis.trusted_scripts`";
         match groups.as_slice() {
             [] => rule.to_owned(),
             _ => format!(
@@ -248,7 +265,7 @@ mod tests {
         };
         let is_new = uses.is_new(call);
         if is_new {
-            uses.add(Duration::ZERO, call);
+            uses.add(call);
         }
         is_new
     }
@@ -320,19 +337,24 @@ mod tests {
     }
 
     #[test]
-    fn warning_names_one_group_with_the_prefixes_of_the_text_and_ends_with_it() {
-        let mut uses = ScriptUses::default();
-        let literal_prefixes = ["job:".to_owned()];
-        assert!(
-            !note(&mut uses, "a", "{queue}:wait", &rules(&[]), &[]),
-            "a hash tag keeps built keys together"
-        );
-        note(&mut uses, "a", "queue:mail", &rules(&[]), &literal_prefixes);
-        for lacking in [rules(&[]), rules(&[&["queue:*"]]), rules(&[&["queue:*"], &["job:*"]])] {
-            let remedy = uses.ungrouped_since(Duration::ZERO, &lacking).unwrap().remedy();
-            assert!(remedy.starts_with(r#"write `together: [["job:*", "queue:*"]]` in `redis`"#), "{remedy}");
+    fn call_is_refused_until_one_group_has_its_key_and_the_prefixes_of_the_text() {
+        fn call<'a>(
+            database: u8,
+            key: &'a str,
+            rules: &'a KeyRules,
+            literals: &'a [String],
+        ) -> ScriptCall<'a> {
+            ScriptCall { name: "a", literal_prefixes: Some(literals), database, key: key.as_bytes(), rules }
         }
-        assert!(uses.ungrouped_since(Duration::from_secs(1), &rules(&[])).is_none());
-        assert!(uses.ungrouped_since(Duration::ZERO, &rules(&[&["job:*", "queue:*"]])).is_none());
+        let literals = ["job:".to_owned()];
+        for lacking in [rules(&[]), rules(&[&["queue:*"]]), rules(&[&["queue:*"], &["job:*"]])] {
+            let refused = call(0, "queue:mail", &lacking, &literals);
+            assert!(!refused.is_confined(), "{lacking:?}");
+            assert!(refused.refusal().contains(r#"write `together: [["job:*", "queue:*"]]`"#));
+            assert!(call(0, "{queue}:mail", &lacking, &literals).is_confined());
+            assert!(call(1, "queue:mail", &lacking, &literals).is_confined());
+            assert!(!call(0, "", &lacking, &[]).is_confined());
+        }
+        assert!(call(0, "queue:mail", &rules(&[&["job:*", "queue:*"]]), &literals).is_confined());
     }
 }

@@ -62,11 +62,12 @@ impl Scripts {
         }
         (self.bytes, self.last_serial) = (self.bytes + text.len(), self.last_serial + 1);
         let load = write::command([b"SCRIPT".as_slice(), b"LOAD", text]);
+        let reach = Reach::of(text);
         let script = Script {
             serial: self.last_serial,
             load,
-            reach: Reach::of(text),
-            may_build_keys: may_build_keys(text),
+            reach,
+            may_build_keys: reach != Reach::Nothing && may_build_keys(text),
             literal_prefixes: literal_prefixes(text),
         };
         self.known.insert(digest, Arc::new(script));
@@ -81,7 +82,13 @@ impl Scripts {
     #[must_use]
     pub fn named_by(&self, request: Request<'_>) -> Option<&Arc<Script>> {
         let is_by_digest = request.has_word(0, "EVALSHA") || request.has_word(0, "EVALSHA_RO");
-        let hex: &[u8; 40] = request.word(1).try_into().ok().filter(|_| is_by_digest)?;
+        if is_by_digest { self.by_hex_digest(request.word(1)) } else { None }
+    }
+
+    /// The script with this digest, as clients write it.
+    #[must_use]
+    pub fn by_hex_digest(&self, hex: &[u8]) -> Option<&Arc<Script>> {
+        let hex: &[u8; 40] = hex.try_into().ok()?;
         let digit = |position: usize| char::from(hex[position]).to_digit(16).map(|value| value as u8);
         let mut digest = ScriptDigest::default();
         for (position, byte) in digest.iter_mut().enumerate() {

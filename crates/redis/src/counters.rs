@@ -22,6 +22,7 @@ use crate::service::Shared;
 /// The label in `ringway_errors_total` of a client that is closed because of its memory.
 const CLIENT_MEMORY: &str = "client_memory";
 const CROSSSLOT: &str = "crossslot";
+const UNDECLARED_KEYS: &str = "undeclared_keys";
 const WRONG_PASSWORD: &str = "wrong_password";
 const NOT_LOGGED_IN: &str = "not_logged_in";
 const READ_ONLY: &str = "read_only";
@@ -162,8 +163,11 @@ impl Counters {
         if status == StatusClass::ServerError { &cell.server_errors } else { &cell.client_errors }
             .increment();
         // The rest of the text repeats the arguments of an unknown command, which may be secrets.
-        let shown =
-            text.split(|byte| *byte == b',').next().filter(|_| origin == Origin::Proxy).unwrap_or(text);
+        let shown = text
+            .split(|byte| *byte == b',')
+            .next()
+            .filter(|_| origin == Origin::Proxy && code == b"ERR")
+            .unwrap_or(text);
         let name =
             if label == CommandLabel::OTHER { String::new() } else { label.text().to_uppercase() + " got " };
         let example = [name.as_bytes(), shown].concat();
@@ -171,6 +175,7 @@ impl Counters {
         match (origin, code) {
             (Origin::Failure(reason), _) => own(reason.label()),
             (Origin::Proxy, b"READONLY") => own(READ_ONLY),
+            (Origin::Proxy, b"UNDECLARED") => own(UNDECLARED_KEYS),
             (Origin::Proxy, b"WRONGPASS") => own(WRONG_PASSWORD),
             // Health checks send `PING` without a login, and libraries find out with `HELLO` that they need one.
             (Origin::Proxy, b"NOAUTH") if label != CommandLabel::OTHER && label.text() != "ping" => {
@@ -209,7 +214,14 @@ pub(crate) fn advice(cause: &str) -> Option<Advice> {
     Some(match cause {
         CROSSSLOT => Advice::new(
             "their keys are in several partitions, which gives CROSSSLOT",
-            "give these keys the same {tag}, or name their prefix in `redis.together`",
+            "give these keys the same {tag}, name their prefix in `redis.together`, or give the application a database \
+             of its own; `redis.transactions: split` allows transactions that are not atomic",
+        )
+        .never_noise(),
+        UNDECLARED_KEYS => Advice::new(
+            "their scripts may build keys, which would be stored at the wrong server",
+            "write the group from the error into `redis.together`, or give the application a database of its own; a \
+             script that builds no keys goes into `redis.trusted_scripts`",
         )
         .never_noise(),
         WRONG_PASSWORD => Advice::new(

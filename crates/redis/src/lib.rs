@@ -37,7 +37,7 @@ pub use metrics::observe;
 pub use options::{PasswordSetting, RedisOptions};
 pub use ringway_reason::finding::Finding;
 pub use ringway_redis_core::link::WhenDown;
-pub use ringway_redis_core::{CommitError, Login, MoveOptions, Password};
+pub use ringway_redis_core::{CommitError, Login, MoveOptions, Password, Transactions};
 pub use ringway_resp::keys::{DATABASES, KeyHash, KeyRules, SLOTS};
 pub use service::Service;
 pub use supervisor::{StrayKeys, Survey, survey};

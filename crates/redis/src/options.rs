@@ -1,6 +1,6 @@
 //! The settings of a pool of Redis servers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use ringway_backends::BackendAddress;
 use ringway_redis_core::link::WhenDown;
-use ringway_redis_core::{Address, Login, Password, Settings};
+use ringway_redis_core::{Address, Login, Password, Settings, Transactions};
 use ringway_resp::keys::KeyRules;
 use ringway_topology::{ClusterSettings, NodeId, ZoneName};
 use subtle::{Choice, ConstantTimeEq as _};
@@ -41,8 +41,10 @@ pub struct RedisOptions {
     pub password_files: BTreeMap<PasswordSetting, PathBuf>,
     /// How keys get their partitions.
     pub keys: KeyRules,
-    /// Whether a transaction with keys in several partitions is refused. Otherwise each server's part is a transaction.
-    pub has_strict_transactions: bool,
+    /// What becomes of a transaction with keys in several partitions.
+    pub transactions: Transactions,
+    /// The scripts and functions that run although they may build keys, by their SHA-1 in lower case or their name.
+    pub trusted_scripts: BTreeSet<String>,
     /// Whether keys may be lost. Then a change of the list needs no commit, and servers keep no record.
     pub is_cache: bool,
     /// What becomes of the commands for a server that cannot be used.
@@ -105,7 +107,8 @@ impl Default for RedisOptions {
             login: None,
             password_files: BTreeMap::new(),
             keys: KeyRules::default(),
-            has_strict_transactions: false,
+            transactions: Transactions::default(),
+            trusted_scripts: BTreeSet::new(),
             is_cache: false,
             when_down: WhenDown::Wait,
             is_cluster: false,

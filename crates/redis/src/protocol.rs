@@ -61,6 +61,10 @@ impl PoolProtocol for Service {
         Some(order(self.commit(digest)))
     }
 
+    fn commit_and_abandon<'c>(&'c self, digest: &'c str) -> Option<Commit<'c>> {
+        Some(order(self.commit_and_abandon(digest)))
+    }
+
     fn commit_and_move<'c>(&'c self, digest: &'c str) -> Option<Commit<'c>> {
         Some(order(self.commit_and_move(digest)))
     }

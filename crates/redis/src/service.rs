@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
-use ringway_backends::{CheckConnector, ListFilter};
+use ringway_backends::{CheckConnector, DoubtedHosts, ListFilter};
+use ringway_net::counters::ConnectionEnd;
 use ringway_net::edge::{Listener, ListenerOptions};
 use ringway_reason::finding::Finding;
 use ringway_redis_core::link::AbandonedConnections;
@@ -25,8 +26,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
-use crate::client::registry::Clients;
-use crate::client::registry::PauseScope;
+use crate::client::registry::{ClientEntry, ClientLogin, Clients, PauseScope};
 use crate::counters::PoolCommands;
 use crate::options::{PasswordSetting, RedisOptions};
 use crate::reads::PoolReads;
@@ -56,6 +56,7 @@ pub(crate) struct Shared {
     pub(crate) findings: watch::Sender<Vec<Finding>>,
     pub(crate) moving: watch::Sender<Option<MoveFacts>>,
     pub(crate) memory: watch::Sender<BTreeMap<NodeId, ServerMemory>>,
+    pub(crate) doubted_hosts: DoubtedHosts,
     /// Wakes the workers only when a lease begins or ends. They take renewed leases in their next sweep.
     pub(crate) replicas: watch::Sender<Arc<Replicas>>,
     pub(crate) reads: PoolReads,
@@ -96,6 +97,7 @@ impl Shared {
             findings: watch::Sender::default(),
             moving: watch::Sender::default(),
             memory: watch::Sender::default(),
+            doubted_hosts: DoubtedHosts::default(),
             replicas: watch::Sender::default(),
             reads: PoolReads::default(),
             untracked_server: watch::Sender::default(),
@@ -148,7 +150,7 @@ impl Shared {
     pub(crate) fn note_script_call(&self, call: ScriptCall<'_>) {
         let is_new = self.script_uses().is_new(call);
         if is_new {
-            self.change_script_uses(|uses| uses.add(self.now(), call));
+            self.change_script_uses(|uses| uses.add(call));
         }
     }
 
@@ -174,6 +176,22 @@ impl Shared {
             *options = Arc::new(new);
             true
         });
+    }
+
+    /// Notes a client's login. A worker may have checked the login by options that a reload has replaced.
+    pub(crate) fn set_login(&self, client: &ClientEntry, login: ClientLogin) {
+        client.details().login = login;
+        self.close_if_refused(client);
+    }
+
+    /// Closes a client whose address or login the newest options refuse.
+    fn close_if_refused(&self, client: &ClientEntry) {
+        let options = Arc::clone(&self.options.borrow());
+        let is_withdrawn = client.details().login.is_withdrawn(&options);
+        if is_withdrawn || options.refusal(client.peer.ip()).is_some() {
+            tracing::debug!(peer = %client.peer, "the settings refuse an open connection, which is closed");
+            client.close(ConnectionEnd::Finished);
+        }
     }
 
     pub(crate) fn forget_scripts(&self) {
@@ -244,6 +262,12 @@ impl Service {
         Arc::new(move |listed, placed| _ = orders.send(Order::Follow(listed, placed)))
     }
 
+    /// The listed host names that may lead to another primary by now.
+    #[must_use]
+    pub fn doubted_hosts(&self) -> DoubtedHosts {
+        self.shared.doubted_hosts.clone()
+    }
+
     /// The listener of the pool. `parts` takes what Redis shares with other protocols from a worker's service.
     #[must_use]
     pub fn listener<W: 'static>(
@@ -269,16 +293,11 @@ impl Service {
         self.shared.addresses.get().map_or(&[], Vec::as_slice)
     }
 
-    /// Applies new options. The addresses and whether the pool is a cache or a Redis Cluster must stay. The proxy keeps
-    /// its zone.
+    /// Applies new options, and closes the clients that they refuse. The addresses and whether the pool is a cache or a
+    /// Redis Cluster must stay. The proxy keeps its zone.
     pub fn configure(&self, options: RedisOptions) {
         self.shared.change_options(|old| Some(RedisOptions { own_zone: old.own_zone.clone(), ..options }));
-        let options = self.options();
-        for client in self.shared.clients.all() {
-            if options.refusal(client.peer.ip()).is_some() {
-                client.close(ringway_net::counters::ConnectionEnd::Finished);
-            }
-        }
+        self.shared.clients.all().iter().for_each(|client| self.shared.close_if_refused(client));
     }
 
     /// Applies the password that a file has now, unless the setting has got another file meanwhile.
@@ -335,12 +354,21 @@ impl Service {
         (self.shared.clients.count(), self.shared.clients.bytes())
     }
 
-    /// Makes the change that a finding offers under this digest. Stored keys may not be found afterwards.
+    /// Makes the change that a finding offers under this digest.
     ///
     /// # Errors
-    /// No finding has this digest any more, a server cannot take the new record, or the change is not complete in time.
+    /// No finding has this digest any more, the change would hide keys, a server cannot take the new record, or the change
+    /// is not complete in time.
     pub async fn commit(&self, digest: &str) -> Result<(), CommitError> {
         self.operate(Operation::Commit(digest.to_owned())).await
+    }
+
+    /// Like [`Self::commit`], but keys that get another server are not found any more.
+    ///
+    /// # Errors
+    /// As [`Self::commit`], apart from hidden keys.
+    pub async fn commit_and_abandon(&self, digest: &str) -> Result<(), CommitError> {
+        self.operate(Operation::Abandon(digest.to_owned())).await
     }
 
     /// Like [`Self::commit`], but the keys move to their new servers. Returns when the move has begun.

@@ -8,15 +8,23 @@ const OVER_ALL_KEYS: [&str; 6] = ["dbsize", "flushall", "flushdb", "keys", "rand
 const WITHOUT_DATA: [&str; 8] = ["command", "echo", "info", "ping", "publish", "pubsub", "spublish", "time"];
 
 /// Commands with more than one key. So are those whose names end with `store`.
-const WITH_SEVERAL_KEYS: [&str; 17] = [
+const WITH_SEVERAL_KEYS: [&str; 27] = [
     "bitop",
+    "blmove",
+    "blpop",
+    "brpop",
+    "brpoplpush",
+    "bzpopmax",
+    "bzpopmin",
     "copy",
     "del",
     "exists",
+    "lcs",
     "lmove",
     "mget",
     "mset",
     "msetnx",
+    "pfcount",
     "pfmerge",
     "rename",
     "renamenx",
@@ -24,13 +32,17 @@ const WITH_SEVERAL_KEYS: [&str; 17] = [
     "sdiff",
     "sinter",
     "smove",
+    "sort",
     "sunion",
+    "touch",
     "unlink",
 ];
 /// Largest number of [`literal_prefixes`].
 const PREFIXES_MAX: usize = 4;
 /// Largest number of words and signs in an index of `KEYS` that is followed to its end.
 const INDEX_TOKENS_MAX: usize = 32;
+/// Largest number of further targets in an assignment that is followed to its `=`.
+const TARGETS_MAX: usize = 8;
 
 /// The data that a script uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,7 +97,12 @@ pub fn may_build_keys(script: &[u8]) -> bool {
         }
         // Lua has a `pcall` of its own, which follows no dot.
         ["." | "'" | "\"", "call" | "pcall", ..] => true,
-        ["KEYS", rest @ ..] => is_assigned_to(rest),
+        ["KEYS", "[" | "=", ..] => is_assigned_to(&tokens[position + 1..]),
+        // Another name for the table, or a function, could change the table.
+        ["KEYS", ..] => !matches!(
+            tokens[..position],
+            [.., "#"] | [.., "unpack" | "ipairs" | "pairs" | "getn" | "concat", "("]
+        ),
         _ => false,
     })
 }
@@ -160,13 +177,20 @@ fn long_bracket_length(text: &[u8]) -> Option<usize> {
 
 /// Whether the tokens after a table's name assign to the table, or to one of its items.
 fn is_assigned_to(rest: &[&str]) -> bool {
-    let after_index = match rest {
+    let mut after_index = match rest {
         ["[", index @ ..] => {
             let end = index.iter().take(INDEX_TOKENS_MAX).position(|token| *token == "]");
             end.map_or(&[][..], |end| &index[end + 1..])
         }
         _ => rest,
     };
+    // An assignment can have several targets.
+    for _ in 0..TARGETS_MAX {
+        after_index = match after_index {
+            [",", _, "[", _, "]", rest @ ..] | [",", _, rest @ ..] => rest,
+            _ => break,
+        };
+    }
     matches!(after_index, ["=", next, ..] if *next != "=")
 }
 
@@ -266,6 +290,7 @@ mod tests {
             "local key = KEYS[1] key = @ return redis.call('llen', key)",
             "local first, key = KEYS[1], @ return redis.call('llen', key)",
             "return server.call('RPOPLPUSH', KEYS[1], @)",
+            "return redis.call('PFCOUNT', KEYS[1], @)",
             "local run = redis.call return run('GET', @)",
             "local key = KEYS[1] local function get(key) return redis.call('GET', key) end return get(@)",
             "redis.call('GET', KEYS[1]) -- first\nreturn redis.call(ARGV[2], @)",
@@ -301,9 +326,15 @@ mod tests {
     fn assignment_to_the_declared_keys_counts_as_a_built_key() {
         let builds_keys =
             |start| may_build_keys(format!("{start} return redis.call('GET', KEYS[1])").as_bytes());
-        for start in
-            ["KEYS[1] = ARGV[1]", "KEYS[1] = 'a:' .. KEYS[1]", "KEYS[#KEYS + 1] = 'a'", "local KEYS = ARGV"]
-        {
+        for start in [
+            "KEYS[1] = ARGV[1]",
+            "KEYS[1] = 'a:' .. KEYS[1]",
+            "KEYS[#KEYS + 1] = 'a'",
+            "local KEYS = ARGV",
+            "KEYS[1], other = ARGV[1], 1",
+            "table.insert(KEYS, 1, ARGV[1])",
+            "local keys = KEYS keys[1] = ARGV[1]",
+        ] {
             assert!(builds_keys(start), "{start}");
         }
         for start in

@@ -750,9 +750,12 @@ pub(crate) struct CommitArgs {
     /// The digest that `ringway plan` printed, or `ringway status` for a table or a pool of Redis servers.
     #[arg(value_name = "DIGEST")]
     pub digest: String,
-    /// Move the keys of a pool of Redis servers to their new servers. Without it, these keys are not found any more.
+    /// Move the keys of a pool of Redis servers to their new servers.
     #[arg(long = "move")]
     pub moves_keys: bool,
+    /// Change a pool of Redis servers without a move. Keys that get another server are not found any more.
+    #[arg(long, conflicts_with = "moves_keys")]
+    pub abandon_keys: bool,
     /// With --move: the longest time for which a large key may make commands wait, from 100ms to 60s. Default: 10s.
     #[arg(long, value_name = "TIME", requires = "moves_keys", value_parser = parse_duration)]
     pub hold_max: Option<Duration>,

@@ -196,6 +196,15 @@ pub fn scenarios() -> Vec<Scenario> {
             converges_within: redis::CONVERGENCE_MAX,
             kind: ScenarioKind::Redis(redis::run_with_readers),
         },
+        Scenario {
+            name: "redis-transactions".to_owned(),
+            about: "the same with transactions that write and read two keys",
+            group: ScenarioGroup::Redis,
+            nodes: None,
+            nodes_range: None,
+            converges_within: redis::CONVERGENCE_MAX,
+            kind: ScenarioKind::Redis(redis::run_with_transfers),
+        },
     ];
     let announced = Scenario {
         name: "announce".to_owned(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use ringway_sim::redis::{Outcome, run, run_with_moves, run_with_readers};
+use ringway_sim::redis::{Outcome, run, run_with_moves, run_with_readers, run_with_transfers};
 use ringway_sim::sweep::for_each_seed;
 use ringway_sim::trace::Trace;
 
@@ -18,6 +18,8 @@ fn first_seeds_of_each_redis_scenario_keep_every_invariant() {
     assert_all_hold(("redis", run), FIRST_SEEDS, &[]);
     assert_all_hold(("redis-moves", run_with_moves), FIRST_SEEDS, &[]);
     assert_all_hold(("redis-reads", run_with_readers), FIRST_SEEDS, &[]);
+    let results = ["transaction read", "transaction refused"];
+    assert_all_hold(("redis-transactions", run_with_transfers), FIRST_SEEDS, &results);
 }
 
 #[test]
@@ -104,7 +106,7 @@ fn assert_all_hold((scenario, run): (&str, fn(u64, Trace) -> Outcome), seeds: u6
 
 #[test]
 fn redis_schedule_is_determined_by_its_seed() {
-    for run in [run, run_with_moves, run_with_readers] {
+    for run in [run, run_with_moves, run_with_readers, run_with_transfers] {
         let digest = |seed| run(seed, Trace::Off).digest;
         assert!(digest(1) == digest(1) && digest(1) != digest(2));
     }

@@ -8,7 +8,9 @@ use std::time::Duration;
 use ringway_backends::{BackendAddress, BackendSettings, Probe, Source};
 use ringway_proxy::edge::{ADDRESSES_MAX, EdgeOptions};
 use ringway_proxy::{AccessRule, RequestMatch, RoutingOptions};
-use ringway_redis::{DATABASES, KeyHash, Login, Password, PasswordSetting, RedisOptions, SLOTS, WhenDown};
+use ringway_redis::{
+    DATABASES, KeyHash, Login, Password, PasswordSetting, RedisOptions, SLOTS, Transactions, WhenDown,
+};
 use ringway_topology::{ClusterSettings, NodeId, ZoneName};
 
 use super::{backends, cluster, kubernetes, network};
@@ -21,7 +23,7 @@ const ITEMS_MAX: usize = 256;
 const PASSWORDS_MAX: usize = 8;
 const MIB: u64 = 1 << 20;
 
-const KEYS: [&str; 21] = [
+const KEYS: [&str; 22] = [
     "listen",
     "read_listen",
     "cluster_listen",
@@ -35,6 +37,7 @@ const KEYS: [&str; 21] = [
     "together",
     "databases",
     "transactions",
+    "trusted_scripts",
     "cache",
     "when_down",
     "cluster",
@@ -60,8 +63,10 @@ pub(super) fn read(pool: &Section<'_>, settings: Option<&ClusterSettings>) -> Op
     let has_ring = settings.is_some_and(|settings| settings.algorithm.ring().is_some());
     key_rules(&section, &mut options, has_ring);
     let because = "`split` makes the commands for each server one transaction; `strict` refuses keys of several partitions";
-    let is_strict = section.choice("transactions", &[("split", false), ("strict", true)], because);
-    options.has_strict_transactions = is_strict.unwrap_or_default();
+    let choices = [("split", Transactions::Split), ("strict", Transactions::Strict)];
+    options.transactions = section.choice("transactions", &choices, because).unwrap_or_default();
+    let scripts = section.field("trusted_scripts").map(|field| field.items(ITEMS_MAX));
+    options.trusted_scripts = scripts.iter().flatten().filter_map(script_name).collect();
     let because = "a cache follows a changed list, and the keys that change their server are not found";
     section.flag("cache", &mut options.is_cache, because);
     when_down(&section, &mut options);
@@ -354,6 +359,22 @@ fn pattern(field: &Field<'_>) -> Option<String> {
         return None;
     }
     Some(text.to_owned())
+}
+
+/// Reads the SHA-1 of a script, or the name of a function.
+fn script_name(field: &Field<'_>) -> Option<String> {
+    const DIGEST_DIGITS: usize = 40;
+    let text = field.text()?;
+    if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_') {
+        field
+            .refuse(format!("`{}` names no script", echo(text)))
+            .accepted("the SHA-1 of a script, or the name of a function")
+            .because("each entry stands for one script, whose keys you have checked")
+            .remedy("write the name from the script's error");
+        return None;
+    }
+    let is_digest = text.len() == DIGEST_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    Some(if is_digest { text.to_ascii_lowercase() } else { text.to_owned() })
 }
 
 fn leaders(section: &Section<'_>, options: &mut RedisOptions) {

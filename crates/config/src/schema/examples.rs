@@ -198,7 +198,7 @@ pools:
   any-name:
     list: { any-name: 'a:1' }
     redis: { listen: a, cluster_listen: [a], advertise: a, users: { any-name: a }, password: a, together: [a],
-             read_listen: a,
+             read_listen: a, trusted_scripts: [a],
              databases: { any-name: a }, replicas: { any-name: [a] }, sentinels: [a], sentinel_password: a }";
 const REDIS_POOL_WITH_FILES: &str = "
 pools:

@@ -195,7 +195,8 @@ impl Supervisor {
         if let Some(misplaced) = &self.first_placement.misplaced {
             let digest = findings::layout_digest(&self.settings.pool, None, &self.wanted);
             let commit = self.move_offer(&digest).unwrap_or_else(|obstacle| {
-                format!("remove what prevents a move: {obstacle}; only if these keys may be lost, run `ringway commit {digest}`")
+                format!("remove what prevents a move: {obstacle}; only if these keys may be lost, run `ringway commit {digest} \
+                     --abandon-keys`")
             });
             let remedy = format!(
                 "set the placement that has put them there, or {commit}; a script that builds keys first needs their \

@@ -3,9 +3,10 @@
 
 mod first_placement;
 mod moves;
+mod plain_commit;
 mod publish;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ use crate::record::Edition;
 use crate::replicas::zones::ListedZones;
 use crate::replicas::{ReplicaWatchers, Replicas};
 use crate::settings::Settings;
-use crate::watcher::Watcher;
+use crate::watcher::{TroubleKind, Watcher};
 
 /// Longest time between two ticks.
 const TICK_INTERVAL_MAX: Duration = Duration::from_secs(1);
@@ -48,8 +49,11 @@ pub enum Input {
     KeysChecked(Result<Option<String>, String>),
     /// The result of an [`Output::Preview`].
     Previewed(Box<Preview>),
-    /// An operator commits the change with this digest. The number returns in [`Output::Committed`].
+    /// An operator commits the change with this digest, unless that would hide keys. The number returns in
+    /// [`Output::Committed`].
     Commit(u64, String),
+    /// Like [`Self::Commit`], but the operator gives up the keys that get another server.
+    Abandon(u64, String),
     /// Like [`Self::Commit`], but the keys move to their new servers. The result comes when the move has begun.
     Move(u64, String),
     /// Like [`Self::Move`], with options.
@@ -113,7 +117,9 @@ pub struct Supervisor {
 
 /// An operator's order that waits for the one before it.
 enum Request {
-    Commit(String),
+    /// If it changes owners, it waits for the counts of keys from this tick on.
+    Commit(String, Tick),
+    Abandon(String),
     Move(String, MoveOptions),
     /// It waits for inspections from this tick on, because another proxy may just have begun or paused the move.
     Pause(bool, Tick),
@@ -158,7 +164,13 @@ impl Supervisor {
             Input::List(observation) => self.take_list(observation),
             Input::Replies(channel, result) => _ = self.io.results.insert(channel, result),
             Input::KeysChecked(result) => self.first_placement.take_result(now, result),
-            Input::Commit(number, digest) => self.orders.push_back((number, Request::Commit(digest))),
+            Input::Commit(number, digest) => {
+                if self.changes_owners(&digest) {
+                    self.watchers.values_mut().for_each(Watcher::inspect_now);
+                }
+                self.orders.push_back((number, Request::Commit(digest, self.io.tick + 1)));
+            }
+            Input::Abandon(number, digest) => self.orders.push_back((number, Request::Abandon(digest))),
             Input::Previewed(preview) => self.moves.take_preview(now, preview),
             Input::Move(number, digest) => {
                 self.handle(now, Input::MoveWith(number, digest, MoveOptions::default()))
@@ -205,6 +217,15 @@ impl Supervisor {
         let reports =
             self.watchers.iter().filter_map(|(id, watcher)| Some((id, watcher.report.as_ref().ok()?)));
         reports.map(|(id, report)| (id.clone(), report.health.memory)).collect()
+    }
+
+    /// The listed host names whose servers call themselves replicas. Such a name may lead to the new primary by now.
+    #[must_use]
+    pub fn doubted_hosts(&self) -> BTreeSet<String> {
+        let is_replica = |watcher: &&Watcher| {
+            watcher.report.as_ref().is_err_and(|trouble| trouble.kind == TroubleKind::Replica)
+        };
+        self.watchers.values().filter(is_replica).filter_map(|watcher| watcher.listed.host.clone()).collect()
     }
 
     /// The servers that the views show while a move serves no key. `None` without a move.
@@ -312,7 +333,10 @@ impl Supervisor {
         {
             let refusal = |problem| Err(CommitError::Refused(problem));
             let result = match request {
-                Request::Commit(digest) => match self.read_order(&digest) {
+                Request::Commit(digest, _) if self.changes_owners(&digest) => {
+                    self.commit_without_keys(number, &digest).err().map(refusal)
+                }
+                Request::Commit(digest, _) | Request::Abandon(digest) => match self.read_order(&digest) {
                     Ok(Some(order)) => {
                         self.begin_commit(order, Some(number));
                         None
@@ -334,7 +358,11 @@ impl Supervisor {
     fn is_informed_for(&self, request: &Request) -> bool {
         let mut watchers = self.watchers.values();
         match request {
-            Request::Commit(_) => true,
+            Request::Commit(digest, _) if !self.changes_owners(digest) => true,
+            Request::Abandon(_) => true,
+            Request::Commit(_, tick) => {
+                !self.moves.is_previewing() && watchers.all(|it| it.has_reported_since(*tick))
+            }
             Request::Move(..) => !self.moves.is_previewing() && watchers.all(|it| it.reported_in.is_some()),
             Request::Pause(_, tick) => watchers.all(|it| it.report.is_err() || it.has_reported_since(*tick)),
         }
@@ -377,7 +405,6 @@ impl Supervisor {
                 return Ok(None);
             }
         }
-        let has_layout = self.settings.has_record() && !self.listed.is_empty();
         if in_force.is_some_and(|edition| {
             edition
                 .record
@@ -390,7 +417,7 @@ impl Supervisor {
             ));
         }
         let is_moving = in_force.is_some_and(|edition| edition.record.moving.is_some());
-        if has_layout && !is_moving && digest == findings::layout_digest(pool, in_force, &self.wanted) {
+        if self.is_layout_digest(digest) {
             return Ok(Some(Order::Place {
                 layout: self.wanted.clone(),
                 moving: None,
@@ -412,6 +439,15 @@ impl Supervisor {
         admitted
             .map(Some)
             .ok_or_else(|| CommitError::Refused("the servers or the settings have changed".to_owned()))
+    }
+
+    /// Whether a digest stands for the layout that the list and the settings ask for, while no keys move.
+    fn is_layout_digest(&self, digest: &str) -> bool {
+        let in_force = self.keeper.in_force.as_ref();
+        self.settings.has_record()
+            && !self.listed.is_empty()
+            && in_force.is_none_or(|edition| edition.record.moving.is_none())
+            && digest == findings::layout_digest(&self.settings.pool, in_force, &self.wanted)
     }
 
     fn accept_primary(&mut self, digest: &str) -> bool {

@@ -50,6 +50,10 @@ impl Moves {
         self.plan.as_deref()
     }
 
+    pub(super) fn proposal(&self) -> Option<&Plan> {
+        self.proposal.as_deref()
+    }
+
     pub(super) fn is_previewing(&self) -> bool {
         self.is_previewing
     }
@@ -294,8 +298,8 @@ impl Supervisor {
             (None, None) => String::new(),
         };
         Ok(format!(
-            "run `ringway commit {digest} --move{hold_max}{eviction}{hidden}` to move {amount}{loss}; without `--move` \
-             they are not found any more{scripts}{details}"
+            "run `ringway commit {digest} --move{hold_max}{eviction}{hidden}` to move {amount}{loss}{scripts}\
+             {details}"
         ))
     }
 
@@ -397,7 +401,7 @@ impl Supervisor {
         let members = Vec::from_iter(self.wanted.servers.keys().map(String::as_str)).join(", ");
         let remedy = format!(
             "wait for the restart, or raise `replicas` again; only if all that data is lost for good, `ringway commit \
-             {digest}` goes on with {members}, and keys that change their server are not found any more"
+             {digest} --abandon-keys` goes on with {members}, and keys that change their server are not found any more"
         );
         Some(Finding::warning(Code::ChangePending, Subject::Pool, fault, remedy).with_digest(digest))
     }

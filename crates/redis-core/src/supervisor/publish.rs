@@ -118,9 +118,6 @@ impl Supervisor {
         if facts.members.len() > 1 && facts.rules.spread.contains(&true) && !self.settings.is_cluster {
             findings.extend(findings::of_modules(&facts.commands.modules));
         }
-        if facts.members.len() > 1 && self.settings.has_record() {
-            findings.extend(findings::of_new_scripts(&self.usage, now, &facts.rules));
-        }
         published.script_known_since =
             self.usage.keyless_script.as_ref().map(|_| published.script_known_since.unwrap_or(now));
         findings.extend(findings::of_usage(&self.usage, now - published.script_known_since.unwrap_or(now)));

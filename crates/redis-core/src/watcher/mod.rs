@@ -283,8 +283,8 @@ impl Watcher {
 
     fn questions(&self, settings: &Settings) -> Vec<Question> {
         use Question::{
-            ClusterInfo, ClusterNodes, Commands, Databases, Eval, Hello, Info, Libraries, Notifications,
-            Ping, RecordKey, RecordLibrary, ReplicaReadOnly, SavePoints,
+            ClusterInfo, ClusterNodes, ClusterSlots, Commands, Databases, Eval, Hello, Info, Libraries,
+            Notifications, Ping, RecordKey, RecordLibrary, ReplicaReadOnly, SavePoints,
         };
         // A call of a missing function counts as an error in the server's statistics.
         let has_no_library = self.report.as_ref().is_ok_and(|report| {
@@ -297,7 +297,7 @@ impl Watcher {
             RecordKey | SavePoints => settings.has_record(),
             RecordLibrary => settings.has_record() && !has_no_library,
             ReplicaReadOnly => self.can_fail_over(),
-            ClusterInfo | ClusterNodes => settings.is_cluster,
+            ClusterInfo | ClusterNodes | ClusterSlots => settings.is_cluster,
             Commands => self.needs_details,
             Hello | Info | Ping | Libraries | Notifications | Databases => true,
         };
@@ -314,6 +314,7 @@ impl Watcher {
             ReplicaReadOnly,
             ClusterInfo,
             ClusterNodes,
+            ClusterSlots,
             Commands,
             Eval,
         ];
@@ -359,7 +360,8 @@ impl Watcher {
 
     fn take_details(&mut self, answers: &Answers, report: &Report) -> Result<(), String> {
         use Question::{
-            Databases, Eval, Libraries, Notifications, Ping, RecordLibrary, ReplicaReadOnly, SavePoints,
+            ClusterSlots, Databases, Eval, Libraries, Notifications, Ping, RecordLibrary, ReplicaReadOnly,
+            SavePoints,
         };
         if self.asked.contains(&Question::Commands) {
             self.commands = Some(Arc::new(answers.commands()?));
@@ -370,8 +372,17 @@ impl Watcher {
         {
             self.forget_details();
         }
-        let optional =
-            [RecordLibrary, Ping, Libraries, Notifications, Databases, SavePoints, ReplicaReadOnly, Eval];
+        let optional = [
+            RecordLibrary,
+            Ping,
+            Libraries,
+            Notifications,
+            Databases,
+            SavePoints,
+            ReplicaReadOnly,
+            ClusterSlots,
+            Eval,
+        ];
         self.forbidden.retain(|question| !self.asked.contains(question));
         self.forbidden.extend(optional.into_iter().filter(|question| is_forbidden(answers.get(*question))));
         Ok(())

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringway_resp::cluster::ClusterNode;
+use ringway_resp::cluster::NodeList;
 use ringway_resp::command::CommandTable;
 use ringway_resp::merge::keyspace_line;
 use ringway_resp::reply::{Reply, info_field};
@@ -37,6 +37,7 @@ pub(super) enum Question {
     ReplicaReadOnly,
     ClusterInfo,
     ClusterNodes,
+    ClusterSlots,
     Commands,
     Eval,
 }
@@ -93,7 +94,7 @@ pub(crate) struct Report {
     pub(crate) notifications: Option<String>,
     pub(crate) libraries: Option<BTreeSet<String>>,
     /// The nodes of a Redis Cluster, as this one sees them.
-    pub(crate) nodes: Vec<ClusterNode>,
+    pub(crate) cluster: NodeList,
 }
 
 /// The two places of a record.
@@ -145,6 +146,7 @@ impl Question {
             Self::ReplicaReadOnly => write::command(["CONFIG", "GET", "replica-read-only"]),
             Self::ClusterInfo => write::command(["CLUSTER", "INFO"]),
             Self::ClusterNodes => write::command(["CLUSTER", "NODES"]),
+            Self::ClusterSlots => write::command(["CLUSTER", "SLOTS"]),
             Self::Commands => write::command(["COMMAND"]),
             Self::Eval => write::command(["EVAL", "return 1", "0"]),
         }
@@ -228,7 +230,7 @@ impl Answers {
             is_writable_as_replica: setting(Question::ReplicaReadOnly).is_some_and(|value| value == "no"),
             notifications: setting(Question::Notifications),
             libraries: libraries.0.starts_with(b"*").then(|| libraries.items().filter_map(name_of).collect()),
-            nodes: ClusterNode::parse_all(&nodes, at),
+            cluster: NodeList::parse(&nodes, self.get(Question::ClusterSlots), at),
         })
     }
 

@@ -49,13 +49,12 @@ pub(crate) async fn serve(worker: Rc<Worker>, connection: Connection) -> Connect
         return refuse(stream, "ERR ringway: this port requires a client certificate; use --cert and --key")
             .await;
     }
-    // A reload that follows finds the client in the registry. The worker's view may lag behind one that has passed.
-    let client = Rc::new(Client::new(&worker, peer, local));
-    let by_newest_options = worker.shared.options.borrow().refusal(peer.ip());
-    if let Some(error) = by_newest_options.or_else(|| worker.view().options.refusal(peer.ip())) {
+    let refusal = worker.view().options.refusal(peer.ip());
+    if let Some(error) = refusal {
         return refuse(stream, error).await;
     }
     stream.watch_client();
+    let client = Rc::new(Client::new(&worker, peer, local));
     let session = Session::new(worker, Rc::clone(&client));
     let mut connection = ClientConnection {
         login_deadline: (!session.is_logged_in()).then(|| Box::pin(sleep(LOGIN_TIME_MAX))),

@@ -7,9 +7,12 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::Waker;
 
 use ringway_net::counters::ConnectionEnd;
+use ringway_redis_core::DEFAULT_USER;
 use ringway_redis_core::memory::{Charge, choose_victim};
 use ringway_resp::Version;
 use tokio::time::Instant;
+
+use crate::options::RedisOptions;
 
 /// A client's memory counts in steps of this size. So a client with small commands writes no shared memory.
 pub(super) const MEMORY_STEP: usize = 64 << 10;
@@ -78,7 +81,7 @@ pub(crate) struct ClientEntry {
 #[derive(Debug, Default)]
 pub(crate) struct ClientDetails {
     pub(crate) name: String,
-    pub(crate) user: String,
+    pub(crate) login: ClientLogin,
     pub(crate) library: String,
     pub(crate) library_version: String,
     pub(crate) database: u8,
@@ -90,6 +93,36 @@ pub(crate) struct ClientDetails {
     is_blocked: bool,
     /// Another client wants this wait to end.
     pub(crate) unblock: Option<Unblock>,
+}
+
+/// What lets a client send commands.
+#[derive(Debug, Default)]
+pub(crate) enum ClientLogin {
+    #[default]
+    Missing,
+    /// The pool has no users.
+    Unneeded,
+    /// The client has sent a password of this user.
+    User(String),
+}
+
+impl ClientLogin {
+    pub(crate) fn at_start(options: &RedisOptions) -> Self {
+        if options.users.is_empty() { Self::Unneeded } else { Self::Missing }
+    }
+
+    pub(crate) fn user(&self) -> &str {
+        if let Self::User(name) = self { name } else { DEFAULT_USER }
+    }
+
+    /// Whether these options would not have given a client this login.
+    pub(crate) fn is_withdrawn(&self, options: &RedisOptions) -> bool {
+        match self {
+            Self::Missing => false,
+            Self::Unneeded => !options.users.is_empty(),
+            Self::User(name) => !options.users.contains_key(name),
+        }
+    }
 }
 
 impl Clients {
@@ -245,7 +278,7 @@ impl ClientEntry {
         let Self { id, peer, local, .. } = self;
         let ClientDetails {
             name,
-            user,
+            login,
             library,
             library_version,
             database,
@@ -265,6 +298,7 @@ impl ClientEntry {
         } else {
             'N'
         };
+        let user = login.user();
         let age = self.since.elapsed().as_secs();
         format!(
             "id={id} addr={peer} laddr={local} fd=-1 name={name} age={age} idle={} flags={flags} db={database} \

@@ -2,6 +2,7 @@
 //! plans as a single command.
 
 mod scan;
+mod scripts;
 mod servers;
 
 use std::borrow::Cow;
@@ -168,12 +169,16 @@ impl Planner<'_> {
             }
             _ => Ok(partitions),
         };
-        match routed {
+        let partitions = match routed {
             Err(_) if self.relies_on_one_server(command) => {
-                Ok((Partitions::One(self.view.partition_of(first_hash)), first_hash))
+                Partitions::One(self.view.partition_of(first_hash))
             }
-            routed => routed.map(|partitions| (partitions, first_hash)),
+            routed => routed?,
+        };
+        if matches!(command.action, Action::Script | Action::ScriptByDigest | Action::Function) {
+            self.admit_script(command, request)?;
         }
+        Ok((partitions, first_hash))
     }
 
     /// Whether the pool has one server, so that a command works which a second server would break. Counts the command.
@@ -206,12 +211,7 @@ impl Planner<'_> {
     /// A script without keys goes to the group that an argument matches. Libraries pass their keys so.
     #[cold]
     fn route_keyless_script(&self, command: &Command, request: Request<'_>) -> Result<Partitions, Vec<u8>> {
-        let facts = self.keys.facts;
-        // The rules of a move lack the groups that it changes.
-        let grouped = request.words_from(3).filter(|word| {
-            facts.rules.group_of(word).is_some()
-                || facts.locator.as_ref().is_some_and(|it| it.has_group(word))
-        });
+        let grouped = request.words_from(3).filter(|word| self.has_group(word));
         let partitions = grouped
             .map(|word| Partitions::One(self.keys.partition(word)))
             .fold(Partitions::None, Partitions::and);
@@ -224,8 +224,8 @@ impl Planner<'_> {
                 "a script without keys would see only one server; declare a key, pass one of a group in \
                  `redis.together` as an argument, or {WHOLE_DATABASE}"
             ))),
-            // The text of a function, and of a script that only another proxy has seen, is unknown.
-            (Partitions::None, _) if self.view.servers.len() > 1 => {
+            // No node of a Redis Cluster refuses a script that reads only the keys of that node.
+            (Partitions::None, _) if self.view.servers.len() > 1 && self.view.options.is_cluster => {
                 let hex = || hex_digest(&script_digest(request.word(1)));
                 let name =
                     || if command.action == Action::Script { hex() } else { write::echo(request.word(1)) };

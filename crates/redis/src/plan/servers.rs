@@ -124,7 +124,7 @@ impl Planner<'_> {
             ),
             // A server that returns gets each script from the proxy.
             ("script", "load" | "flush") => to_each(up, request, unless_all_fail(merge::first)),
-            ("script", "exists") => to_each(up, request, unless_error(merge::minimum)),
+            ("script", "exists") => to_each(up, request, self.existing_scripts(request)),
             ("script" | "function", "kill") => to_each(all, request, unless_all_fail(merge::first)),
             ("slowlog" | "commandlog", "reset") | ("memory", "purge") => {
                 to_each(all, request, unless_error(merge::first))

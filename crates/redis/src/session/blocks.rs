@@ -21,6 +21,8 @@ pub(super) struct Block {
     count: usize,
     pub(super) effect: Effect,
     pub(super) suits_replica: bool,
+    /// A command of the block has keys, or changes data.
+    uses_data: bool,
 }
 
 /// Where the result of a queued command comes from. A pair is a block and a position in it.
@@ -84,6 +86,11 @@ pub(super) fn block_of(blocks: &mut Vec<Block>, server: usize, group: Option<usi
     index
 }
 
+/// Whether the pool's settings let a transaction go out in these blocks.
+pub(super) fn may_send(blocks: &[Block], planner: Planner<'_>) -> bool {
+    planner.view.options.transactions.allows(blocks.iter().filter(|block| block.uses_data).count())
+}
+
 fn add_block(blocks: &mut Vec<Block>, server: usize, is_barrier: bool) -> usize {
     let bytes = write::command(["MULTI"]);
     blocks.push(Block {
@@ -94,6 +101,7 @@ fn add_block(blocks: &mut Vec<Block>, server: usize, is_barrier: bool) -> usize 
         count: 0,
         effect: Effect::Other,
         suits_replica: true,
+        uses_data: false,
     });
     blocks.len() - 1
 }
@@ -109,6 +117,7 @@ fn add_part(blocks: &mut Vec<Block>, call: Call<'_>, part: &Part<'_>) -> (usize,
     block.bytes.extend_from_slice(&part.command);
     block.count += 1;
     block.suits_replica &= call.planner.is_replica && suits_replica(call);
+    block.uses_data |= part.group.is_some() || matches!(command.effect, Effect::Write | Effect::Script);
     block.effect = block.effect.max(call.command.effect);
     (index, block.count - 1)
 }

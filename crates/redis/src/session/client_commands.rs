@@ -11,7 +11,7 @@ use ringway_resp::request::Request;
 use ringway_resp::{Version, parse_integer, write};
 
 use super::{Call, Session, cluster};
-use crate::client::registry::ClientEntry;
+use crate::client::registry::{ClientEntry, ClientLogin};
 use crate::options::RedisOptions;
 
 /// Longest name of a client or of its library.
@@ -96,7 +96,8 @@ impl Session {
             return Err("WRONGPASS invalid username-password pair or user is disabled.");
         }
         self.is_logged_in = true;
-        user.clone_into(&mut self.client.entry.details().user);
+        let login = if is_open { ClientLogin::Unneeded } else { ClientLogin::User(user.to_owned()) };
+        self.worker.shared.set_login(&self.client.entry, login);
         Ok(write::OK.to_vec())
     }
 
@@ -169,15 +170,16 @@ impl Session {
         self.is_logged_in = options.users.is_empty();
         self.set_dialect(0, Version::Resp2);
         self.client.silent_until.set(0);
+        self.worker.shared.set_login(&self.client.entry, ClientLogin::at_start(options));
         let mut details = self.client.entry.details();
-        (details.name, details.user, details.subscriptions) =
-            (String::new(), DEFAULT_USER.to_owned(), [0; 3]);
+        details.name.clear();
+        details.subscriptions = [0; 3];
         b"+RESET\r\n".to_vec()
     }
 
     fn acl(&self, request: Request<'_>) -> Vec<u8> {
         match request.has_word(1, "WHOAMI") {
-            true => write::string(&self.client.entry.details().user),
+            true => write::string(self.client.entry.details().login.user()),
             false => write::error(
                 "ERR ringway has users of its own, in `redis.users`; only ACL WHOAMI is possible",
             ),
@@ -273,7 +275,7 @@ impl Session {
                 }
                 b"addr" => clients.retain(|client| client.peer.to_string() == value),
                 b"laddr" => clients.retain(|client| client.local.to_string() == value),
-                b"user" => clients.retain(|client| client.details().user == value),
+                b"user" => clients.retain(|client| client.details().login.user() == value),
                 b"type" => clients.retain(|client| {
                     value.eq_ignore_ascii_case(if is_subscriber(client) { "pubsub" } else { "normal" })
                 }),

@@ -11,7 +11,6 @@ mod pause;
 mod read_only;
 mod redirects;
 mod replan;
-mod scripts;
 mod simple;
 mod subscriptions;
 mod tracking;
@@ -26,7 +25,6 @@ use std::task::Context;
 
 use ringway_dispatch::metrics::Observation;
 use ringway_net::clock;
-use ringway_redis_core::DEFAULT_USER;
 use ringway_redis_core::link::with_stream_ends;
 use ringway_resp::action::{Action, ServerCommand, SessionCommand, sets_state};
 use ringway_resp::command::{Command, Effect, has_block_option, reads_from_end};
@@ -44,6 +42,7 @@ use self::tracking::Tracking;
 use self::transaction::Transaction;
 use self::watch::Watch;
 use crate::client::gather::{Merge, Recipient};
+use crate::client::registry::ClientLogin;
 use crate::client::{Client, LoggedCommand, OpenCommand};
 use crate::counters::{Failure, Origin};
 use crate::log_line::push_text;
@@ -141,8 +140,8 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) fn new(worker: Rc<Worker>, client: Rc<Client>) -> Self {
-        DEFAULT_USER.clone_into(&mut client.entry.details().user);
         let options = &worker.view().options;
+        worker.shared.set_login(&client.entry, ClientLogin::at_start(options));
         let ports = cluster::ports(&worker.shared, options);
         let position = ports.iter().position(|port| *port == client.entry.local.port());
         let mut read_addresses =
@@ -265,6 +264,11 @@ impl Session {
         }
         if request.word_count() == 0 {
             return Progress::Done;
+        }
+        // A web page or a webhook can make a local program send HTTP here, with commands in its body.
+        if request.has_word(0, "POST") || request.has_word(0, "HOST:") {
+            self.refuse_input("this port speaks the protocol of Redis, and not HTTP");
+            return Progress::Quit;
         }
         let keys = match view.keyspace(self.dialect.database) {
             Ok(keys) => keys,
@@ -436,6 +440,18 @@ impl Session {
         }
     }
 
+    /// Remembers the script of `SCRIPT LOAD`, and forgets all scripts at `SCRIPT FLUSH`.
+    fn note_scripts(&self, Call { command, request, .. }: Call<'_>) {
+        if command.name != "script" {
+            return;
+        }
+        if request.has_word(1, "LOAD") {
+            self.worker.shared.remember_script(request.word(2));
+        } else if request.has_word(1, "FLUSH") {
+            self.worker.shared.forget_scripts();
+        }
+    }
+
     /// Whether the client has no open command but `PUBLISH`.
     fn may_publish(&self) -> bool {
         self.client.is_answered() || self.after_publish == Some(self.client.next_place())
@@ -541,7 +557,7 @@ impl Session {
         if reply == write::CROSSSLOT
             && let Some(call) = call
         {
-            self.count_crossslot(call);
+            self.client.counters.crossslot(&call.command.name, &self.key_patterns(call));
         }
         let command = call.map(|call| call.command);
         let place = self.client.open(OpenCommand::own(command, origin, self.logged(call, None)));
@@ -559,9 +575,9 @@ impl Session {
         Progress::Done
     }
 
-    /// Counts a command whose keys are in several partitions, with the group that would keep them together.
+    /// The patterns of a group that would have the keys of a command and of its transaction.
     #[cold]
-    fn count_crossslot(&self, call: Call<'_>) {
+    fn key_patterns(&self, call: Call<'_>) -> BTreeSet<String> {
         let mut patterns = BTreeSet::from_iter(self.watched_key().and_then(prefix_pattern));
         let queued = self.transaction.iter().flat_map(Transaction::requests);
         for request in queued.chain([call.request]) {
@@ -572,7 +588,7 @@ impl Session {
                 }
             });
         }
-        self.client.counters.crossslot(&call.command.name, &patterns);
+        patterns
     }
 
     #[inline]

@@ -10,7 +10,7 @@ use ringway_resp::request::{self, OwnedRequest};
 use ringway_route::Reason;
 
 use super::Call;
-use super::blocks::{add_command, assemble};
+use super::blocks::{add_command, assemble, may_send};
 use crate::client::gather::Merge;
 use crate::plan::{Part, Plan, Planner};
 use crate::server::link::{Dialect, Sending, Ticket};
@@ -84,7 +84,7 @@ fn divide<'a>(
         .iter()
         .map(|request| plan(request).map(|(call, plan)| add_command(&mut blocks, &mut server, call, plan)));
     let outcomes: Vec<_> = outcomes.collect::<Option<_>>()?;
-    if blocks.is_empty() || (blocks.len() > 1 && planner.view.options.has_strict_transactions) {
+    if blocks.is_empty() || !may_send(&blocks, planner) {
         return None;
     }
     let parts = blocks.into_iter().map(|mut block| {

@@ -3,14 +3,16 @@
 
 use std::rc::Rc;
 
+use ringway_redis_core::Transactions;
 use ringway_redis_core::record::Stamp;
 use ringway_resp::action::{Action, SessionCommand};
 use ringway_resp::command::Effect;
+use ringway_resp::keys::together_setting;
 use ringway_resp::reply::Reply;
 use ringway_resp::request::{OwnedRequest, Request};
 use ringway_resp::{Version, write};
 
-use super::blocks::{Block, Outcome, add_command, assemble, block_of};
+use super::blocks::{Block, Outcome, add_command, assemble, block_of, may_send};
 use super::watch::{Watch, WatchEnd};
 use super::{Call, Lane, Progress, Session, switches_tracking};
 use crate::client::ArrivingReply;
@@ -23,6 +25,7 @@ use crate::server::{OwnLink, SHARED_BYTES_MAX};
 const QUEUED_OVERHEAD_BYTES: usize = 96;
 const WATCH_REFUSED: &str =
     "EXECABORT Transaction discarded because of: WATCH has failed, or SELECT or HELLO has followed it";
+const SPLIT_REMEDY: &str = "write `transactions: split` if it need not be atomic";
 
 /// The commands since `MULTI`.
 #[derive(Default)]
@@ -62,10 +65,9 @@ impl Transaction {
                     None => Ok(all),
                 }
             });
-        let is_strict =
-            || planner.view.options.has_strict_transactions && !planner.relies_on_one_server(call.command);
+        let may_split = || !is_strict(call) || planner.relies_on_one_server(call.command);
         match partitions {
-            Ok(partitions) if partitions != Partitions::Several || !is_strict() => {
+            Ok(partitions) if partitions != Partitions::Several || may_split() => {
                 self.partitions = partitions
             }
             _ => self.abort(),
@@ -123,9 +125,9 @@ impl Session {
         let Some(transaction) = &mut self.transaction else { return Progress::Done };
         transaction.follow_routing(call);
         let all = transaction.partitions.and(own).and(watched);
-        let needs_one_partition = self.watch.is_some() || planner.view.options.has_strict_transactions;
+        let needs_one_partition = self.watch.is_some() || is_strict(call);
         if needs_one_partition && all == Partitions::Several && !planner.relies_on_one_server(command) {
-            return self.refuse(Some(call), write::CROSSSLOT);
+            return self.refuse_several_partitions(call);
         }
         if command.action == Action::Publish {
             transaction.has_publish = true;
@@ -134,7 +136,30 @@ impl Session {
         }
         transaction.bytes += request.bytes().len();
         transaction.commands.push(request.to_owned());
+        self.note_scripts(call);
         self.answer(Some(call), b"+QUEUED\r\n")
+    }
+
+    /// Refuses a command that would give its transaction a second partition. The error names each remedy.
+    #[cold]
+    fn refuse_several_partitions(&mut self, call: Call<'_>) -> Progress {
+        let patterns = self.key_patterns(call);
+        self.client.counters.crossslot(&call.command.name, &patterns);
+        let mut remedies = vec!["give them one {tag}".to_owned()];
+        if !self.worker.is_cluster {
+            if !patterns.is_empty() {
+                remedies.push(format!("write `{}`", together_setting(patterns.iter().map(String::as_str))));
+            }
+            remedies.push("give the application a database of its own".to_owned());
+        }
+        if self.watch.is_none() {
+            remedies.push(SPLIT_REMEDY.to_owned());
+        }
+        let error = format!(
+            "CROSSSLOT ringway: the keys of this transaction are in several partitions; {}",
+            remedies.join(", or ")
+        );
+        self.refuse(Some(call), &write::error(&error))
     }
 
     pub(super) fn exec(&mut self, call: Call<'_>) -> Progress {
@@ -178,6 +203,13 @@ impl Session {
             if blocks.len() > 1 {
                 return self.answer(Some(call), write::CROSSSLOT);
             }
+        }
+        if !may_send(&blocks, call.planner) {
+            let error = format!(
+                "EXECABORT Transaction discarded because of: its commands concern several servers; send `FLUSHDB` and \
+                 the like outside `MULTI`, or {SPLIT_REMEDY}"
+            );
+            return self.answer(Some(call), &write::error(&error));
         }
         if blocks.is_empty() {
             return self.answer(Some(call), &assemble(outcomes, &[]));
@@ -267,6 +299,10 @@ impl Session {
         let mut details = self.client.entry.details();
         (details.database, details.version) = (database, version);
     }
+}
+
+fn is_strict(call: Call<'_>) -> bool {
+    call.planner.view.options.transactions == Transactions::Strict
 }
 
 fn routing(Call { planner, .. }: Call<'_>) -> (Option<Stamp>, usize) {

@@ -43,6 +43,8 @@ pub(crate) enum Order {
 pub(crate) enum Operation {
     /// Make the change with this digest.
     Commit(String),
+    /// The same, and give up the keys that get another server.
+    Abandon(String),
     /// The same, and move the keys.
     Move(String, MoveOptions),
     Pause(bool),
@@ -102,6 +104,7 @@ impl Driver {
                         self.commits.insert(last_commit, reply);
                         self.handle(match operation {
                             Operation::Commit(digest) => Input::Commit(last_commit, digest),
+                            Operation::Abandon(digest) => Input::Abandon(last_commit, digest),
                             Operation::Move(digest, options) => Input::MoveWith(last_commit, digest, options),
                             Operation::Pause(is_paused) => Input::Pause(last_commit, is_paused),
                         });
@@ -184,6 +187,10 @@ impl Driver {
         }
         self.shared.moving.send_replace(self.supervisor.move_facts());
         self.shared.memory.send_replace(self.supervisor.memory());
+        let doubted_hosts = self.supervisor.doubted_hosts();
+        if *self.shared.doubted_hosts.borrow() != doubted_hosts {
+            self.shared.doubted_hosts.send_replace(doubted_hosts);
+        }
         let now = self.shared.now();
         self.shared.reads.sample(now);
         self.idle.retain(|_, (connection, used_at)| {

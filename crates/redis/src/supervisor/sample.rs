@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ringway_redis_core::{Address, Ask, KeyCounts, Preview, Settings, hello, record};
+use ringway_redis_core::{
+    Address, Ask, KeyCounts, Preview, Settings, durability, hello, is_forbidden, record,
+};
 use ringway_resp::reply::Reply;
 use ringway_resp::{Version, write};
 use tokio::time::Instant;
@@ -23,6 +25,19 @@ const DUMP_SCRIPT: &str = "local dump = redis.call('DUMP', KEYS[2]) if dump then
     redis.call('DEL', KEYS[1]) redis.call('SET', KEYS[1], 'x') dump = redis.call('DUMP', KEYS[1]) \
     redis.call('DEL', KEYS[1]) return dump";
 const TRIAL_KEY: &str = "ringway:trial";
+/// A harmless form of each command that a move needs, apart from those that a preview uses anyway.
+const COMMANDS_OF_MOVE: [&[&str]; 10] = [
+    &["CLIENT", "SETNAME", ""],
+    &["CLIENT", "LIST", "ID", "1"],
+    &["CLIENT", "KILL", "ADDR", "0.0.0.0:0"],
+    &["CLIENT", "TRACKING", "OFF"],
+    &["EXISTS", TRIAL_KEY],
+    &["PTTL", TRIAL_KEY],
+    &["TYPE", TRIAL_KEY],
+    &["UNLINK", TRIAL_KEY],
+    &["PUBLISH", durability::MARKER, ""],
+    &["WAIT", "0", "1"],
+];
 
 /// Fills a preview with samples, and lets each target try a value of its sources. The error says why keys cannot move.
 pub(super) async fn preview(
@@ -39,6 +54,7 @@ pub(super) async fn preview(
             let keys = scanner.scan(database, wanted).await?;
             preview.add(server.id.as_str(), (database, count), &scanner.measure(database, keys).await?);
         }
+        scanner.try_commands_of_move().await?;
         scanners.insert(server.id.as_str(), scanner);
     }
     let (mut dumps, mut tried) = (BTreeMap::new(), Vec::new());
@@ -105,6 +121,16 @@ impl<'a> Scanner<'a> {
         let keys =
             names.filter(|key| (database, *key) != (0, record::KEY.as_bytes())).map(<[u8]>::to_vec).collect();
         Ok(Page { keys, next_cursor })
+    }
+
+    /// The error names a command of a move that the server does not have, or does not allow.
+    async fn try_commands_of_move(&mut self) -> Result<(), String> {
+        let commands = COMMANDS_OF_MOVE.iter().map(|words| write::command(*words)).collect();
+        let replies = self.ask(0, commands).await.map_err(|problem| self.unreadable(&problem))?;
+        let mut results = COMMANDS_OF_MOVE.iter().zip(&replies);
+        let Some((words, _)) = results.find(|(_, reply)| is_forbidden(Reply(reply))) else { return Ok(()) };
+        let name_length = if words[0] == "CLIENT" { 2 } else { 1 };
+        Err(format!("{} refuses `{}`, which a move needs", self.server.id, words[..name_length].join(" ")))
     }
 
     /// Opens the connection for [`Self::transfer`].

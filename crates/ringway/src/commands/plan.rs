@@ -62,7 +62,7 @@ pub(crate) async fn run(args: &PlanArgs) -> Result<ExitCode, Failure> {
     show(args, &plan, requests.as_ref())?;
     if args.commit {
         let json = args.admin.json;
-        return commit_plan(&mut admin, &plan.digest, args.wait, json).await;
+        return commit_plan(&mut admin, &plan.digest, String::new(), args.wait, json).await;
     }
     if !args.admin.json {
         print(&match &plan.refusal {
@@ -92,7 +92,8 @@ fn show(args: &PlanArgs, plan: &PlanView, requests: Option<&RequestMoves>) -> Re
 pub(crate) async fn commit(args: &CommitArgs) -> Result<ExitCode, Failure> {
     let mut admin = AdminClient::connect(&args.admin.admin).await?;
     if !args.moves_keys {
-        return commit_plan(&mut admin, &args.digest, args.wait, args.admin.json).await;
+        let body = serde_json::json!({ "abandon_keys": args.abandon_keys }).to_string();
+        return commit_plan(&mut admin, &args.digest, body, args.wait, args.admin.json).await;
     }
     let hold_max_ms = args.hold_max.map(|time| time.as_millis() as u64);
     let mut body = serde_json::json!({ "hold_max_ms": hold_max_ms, "allow_eviction": args.allow_eviction });
@@ -126,11 +127,12 @@ pub(crate) async fn commit(args: &CommitArgs) -> Result<ExitCode, Failure> {
 async fn commit_plan(
     admin: &mut AdminClient,
     digest: &str,
+    body: String,
     wait: bool,
     json: bool,
 ) -> Result<ExitCode, Failure> {
     let path = format!("/v1/plans/{digest}/commit");
-    let view: CommitView = admin.change(&path, String::new(), TIMEOUT).await?;
+    let view: CommitView = admin.change(&path, body, TIMEOUT).await?;
     if json {
         print_json(&view)?;
     } else {

@@ -447,8 +447,14 @@ impl PoolFollower {
         let span = tracing::info_span!("pool", name = self.name);
         let (group, orders) = group.clone().unzip();
         let filter = redis.as_ref().map(Service::list_filter);
-        let context =
-            ListContext { filter, group, state: state.clone(), has_run_before: self.has_run_before };
+        let doubted_hosts = redis.as_ref().map(Service::doubted_hosts).unwrap_or_default();
+        let context = ListContext {
+            filter,
+            group,
+            state: state.clone(),
+            has_run_before: self.has_run_before,
+            doubted_hosts,
+        };
         let own_zone = if self.settings.has_own_zone { zone.clone() } else { None };
         let backends =
             span.in_scope(|| Backends::start_in_zone(section(&self.name), options, context, own_zone));

@@ -41,6 +41,7 @@ texts! {
         Watch = "11: a transaction runs only under its WATCH, and gets nil only if its key has changed or moved",
         Misses = "12: with `when_down: miss`, reads of a server that is down are prompt misses, and writes fail at once",
         HiddenKeys = "13: a move deletes no hidden key that the operator has not given up",
+        Atomic = "14: no transaction is applied or seen in part",
     }
 }
 
@@ -66,6 +67,8 @@ pub(super) struct Audit {
     pub(super) serving: Option<(Summary, Duration)>,
     /// The commands of each key.
     pub(super) of_key: BTreeMap<Rc<str>, Vec<usize>>,
+    /// The first write of each transaction with two writes.
+    pub(super) transfers: Vec<usize>,
     /// The commands that no replica has yet.
     unreplicated: Vec<usize>,
     /// When the scripts were last flushed, and when each proxy has first heard of that from each server.
@@ -456,7 +459,7 @@ impl World {
             let is_awaited =
                 hold_end.is_some_and(|end| sent_at < end) && self.now < sent_at + REPLY_TIME_MAX + GRACE;
             command.result.is_none()
-                && !matches!(command.kind, Kind::Delete | Kind::Watched)
+                && !matches!(command.kind, Kind::Delete | Kind::Watched | Kind::Transfer)
                 && !is_awaited
                 && command.kind != Kind::Wait
                 && self.proxies[command.proxy].is_running()

@@ -18,6 +18,7 @@ use super::moves::{OTHER_DATABASE, database_of, uses_other_database};
 use super::proxy::{name, shard_of};
 use super::readers::{CACHING_CLIENT, REPLICA_CLIENT};
 use super::transactions::WATCHING_CLIENT;
+use super::transfers::TRANSFERRING_CLIENT;
 use super::workers::BLOCKING_CLIENT;
 use super::world::{Event, FAULTS_BEGIN, TEST_PROXY, World};
 
@@ -43,6 +44,8 @@ pub(super) enum Kind {
     Delete,
     /// A write in a transaction after `WATCH`.
     Watched,
+    /// One of two writes in a transaction.
+    Transfer,
 }
 
 /// One connection of a client. Another one takes its place when it ends.
@@ -232,6 +235,9 @@ impl World {
             WATCHING_CLIENT => {
                 return self.deliver_to_transaction(ticket.presence.id as usize, ticket.number, &delivery);
             }
+            TRANSFERRING_CLIENT => {
+                return self.deliver_to_transfer(ticket.presence.id as usize, ticket.number, &delivery);
+            }
             BLOCKING_CLIENT => return self.deliver_to_worker(ticket.presence.id as usize, &delivery),
             _ => {}
         }
@@ -279,7 +285,7 @@ fn encode(kind: Kind, key: &str, value: &str) -> (Vec<u8>, Sending) {
         (write::command(["EVALSHA", &digest, "1", key, value]), Sending::of(Effect::Script))
     };
     match kind {
-        Kind::Push | Kind::LongPush | Kind::Wait | Kind::Watched => {
+        Kind::Push | Kind::LongPush | Kind::Wait | Kind::Watched | Kind::Transfer => {
             (write::command(["RPUSH", key, value]), Sending::of(Effect::Write))
         }
         Kind::Delete => (write::command(["DEL", key]), Sending::of(Effect::Write)),

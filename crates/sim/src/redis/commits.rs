@@ -122,7 +122,7 @@ impl World {
         self.pressure.note_order();
         self.tell(
             proxy,
-            if is_move { Input::MoveWith(number, digest, options) } else { Input::Commit(number, digest) },
+            if is_move { Input::MoveWith(number, digest, options) } else { Input::Abandon(number, digest) },
         );
     }
 

@@ -21,6 +21,7 @@ mod pressure;
 mod proxy;
 mod readers;
 mod transactions;
+mod transfers;
 mod workers;
 mod world;
 
@@ -65,11 +66,23 @@ pub fn run(seed: u64, trace: Trace) -> Outcome {
 /// Runs the schedule of a seed in which each commit moves keys.
 #[must_use]
 pub fn run_with_moves(seed: u64, trace: Trace) -> Outcome {
-    world::World::new(seed, Features { has_moves: true, has_readers: false }, trace).run()
+    world::World::new(seed, Features { has_moves: true, ..Features::default() }, trace).run()
 }
 
 /// Runs the schedule of a seed with client-side caches and reads from replicas. The commits of odd seeds move keys.
 #[must_use]
 pub fn run_with_readers(seed: u64, trace: Trace) -> Outcome {
-    world::World::new(seed, Features { has_moves: seed % 2 == 1, has_readers: true }, trace).run()
+    world::World::new(
+        seed,
+        Features { has_moves: seed % 2 == 1, has_readers: true, has_transfers: false },
+        trace,
+    )
+    .run()
+}
+
+/// Runs the schedule of a seed with transactions that have two keys. The commits of odd seeds move keys.
+#[must_use]
+pub fn run_with_transfers(seed: u64, trace: Trace) -> Outcome {
+    let features = Features { has_moves: seed % 2 == 1, has_readers: false, has_transfers: true };
+    world::World::new(seed, features, trace).run()
 }

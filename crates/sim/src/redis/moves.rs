@@ -226,6 +226,10 @@ impl World {
         DISASTERS.contains(&name) || (self.has_caches() && name == LOSS_OF_LAST_WRITES)
     }
 
+    pub(super) fn has_had_disaster(&self) -> bool {
+        self.moves.as_ref().is_some_and(|moves| moves.has_had_disaster)
+    }
+
     pub(super) fn is_without_faults(&self) -> bool {
         self.moves.as_ref().is_some_and(|moves| moves.trouble == Trouble::None)
     }
@@ -405,7 +409,7 @@ impl World {
     /// Whether the server that has acknowledged a write has lost its last writes since. A move is no excuse.
     pub(super) fn may_be_lost(&self, write: usize) -> bool {
         let command = &self.audit.commands[write];
-        self.moves.as_ref().is_some_and(|moves| moves.has_had_disaster)
+        self.has_had_disaster()
             || command.executed_by.is_none_or(|(host, _, was_primary)| {
                 !was_primary || self.shards[host / 2].lost_at.is_some_and(|at| at >= command.at)
             })

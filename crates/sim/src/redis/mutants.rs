@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use ringway_mutants::RedisMutant;
 
-use super::{Outcome, Violation, run, run_with_moves, run_with_readers};
+use super::{Outcome, Violation, run, run_with_moves, run_with_readers, run_with_transfers};
 use crate::sweep::for_each_seed;
 use crate::trace::Trace;
 
@@ -39,8 +39,14 @@ fn each_disabled_rule_of_caches_and_replica_reads_is_detected() {
     assert_each_is_detected(Some("Read"), run_with_readers, SEEDS_WITH_READERS);
 }
 
+#[test]
+fn transaction_in_parts_is_detected() {
+    assert_each_is_detected(Some("Transfer"), run_with_transfers, 4);
+}
+
 fn assert_each_is_detected(prefix: Option<&str>, run: fn(u64, Trace) -> Outcome, seeds: u64) {
-    let prefix_of = |mutant| ["Move", "Read"].into_iter().find(|it| format!("{mutant:?}").starts_with(it));
+    let prefix_of =
+        |mutant| ["Move", "Read", "Transfer"].into_iter().find(|it| format!("{mutant:?}").starts_with(it));
     let violation = |mutant: Option<RedisMutant>, seed: u64| {
         RedisMutant::switch_on(mutant);
         run(seed, Trace::Off).violation

@@ -7,6 +7,7 @@ use std::time::Duration;
 use ringway_reason::Reason;
 use ringway_reason::finding::Finding;
 use ringway_resp::command::Effect;
+use ringway_resp::keys::hash_tag;
 use ringway_resp::reply::Reply;
 use ringway_resp::whole::scalar_length;
 use ringway_resp::{Version, write};
@@ -26,6 +27,7 @@ use super::moves::{Scheme, database_of, uses_other_database};
 use super::network::{ConnectionId, Packet};
 use super::readers::{CACHING_CLIENT, REPLICA_CLIENT, Readers};
 use super::transactions::{Transaction, WATCHED_KEYS, WATCHING_CLIENT};
+use super::transfers::Transfer;
 use super::workers::Workers;
 use super::world::{
     BACKUP_HOST, OLD_PROXY, SENTINELS, SERVERS, TEST_PROXY, Topology, World, address, host_at,
@@ -48,6 +50,7 @@ pub(super) struct Proxy {
     pub(super) readers: Readers,
     pub(super) workers: Workers,
     pub(super) transaction: Transaction,
+    pub(super) transfer: Transfer,
     pub(super) scripts: Scripts,
     /// Since when each server has been in the facts.
     pub(super) member_since: BTreeMap<usize, Duration>,
@@ -98,7 +101,12 @@ pub(super) fn shard_of(name: &str) -> usize {
 pub(super) fn owner(key: &[u8], shards: impl Iterator<Item = usize>) -> usize {
     let score = |shard: &usize| {
         let mut digest = Digest::default();
-        key.iter().map(|byte| u64::from(*byte)).chain([*shard as u64, 0]).for_each(|word| digest.mix(word));
+        let hashed = hash_tag(key).unwrap_or(key);
+        hashed
+            .iter()
+            .map(|byte| u64::from(*byte))
+            .chain([*shard as u64, 0])
+            .for_each(|word| digest.mix(word));
         digest.value()
     };
     shards.max_by_key(score).expect("a pool has a server")

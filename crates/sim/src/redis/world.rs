@@ -52,6 +52,7 @@ pub(super) enum Topology {
 pub(super) struct Features {
     pub(super) has_moves: bool,
     pub(super) has_readers: bool,
+    pub(super) has_transfers: bool,
 }
 
 pub(super) enum Event {
@@ -122,6 +123,7 @@ pub(super) struct World {
     pub(super) moves: Option<Moves>,
     pub(super) pressure: Pressure,
     pub(super) has_readers: bool,
+    has_transfers: bool,
     pub(super) when_down: WhenDown,
     pub(super) audit: Audit,
     pub(super) digest: Digest,
@@ -142,7 +144,8 @@ pub(super) fn host_at(address: SocketAddr) -> usize {
 }
 
 impl World {
-    pub(super) fn new(seed: u64, Features { has_moves, has_readers }: Features, trace: Trace) -> Self {
+    pub(super) fn new(seed: u64, features: Features, trace: Trace) -> Self {
+        let Features { has_moves, has_readers, has_transfers } = features;
         let mut rng = Rng::new(seed);
         let topology = [Topology::Plain, Topology::Replicas, Topology::Sentinels][rng.below(3)];
         let forbidden = [vec![], vec![], vec![], vec![], vec!["eval"], vec!["client"]][rng.below(6)].clone();
@@ -169,9 +172,14 @@ impl World {
             operator,
             loses_next_decision: false,
             moves,
-            pressure: if has_moves && !has_readers { Pressure::new(seed) } else { Pressure::default() },
+            pressure: if has_moves && !has_readers && !has_transfers {
+                Pressure::new(seed)
+            } else {
+                Pressure::default()
+            },
             has_readers,
-            when_down: if seed % 7 == 5 && !has_moves && !has_readers {
+            has_transfers,
+            when_down: if seed % 7 == 5 && !has_moves && !has_readers && !has_transfers {
                 WhenDown::Miss
             } else {
                 WhenDown::Wait
@@ -232,6 +240,8 @@ impl World {
         self.tick_old_proxy();
         if self.has_readers {
             self.tick_readers();
+        } else if self.has_transfers {
+            self.tick_transfers();
         } else if self.moves.is_some() {
             self.tick_workers();
             self.tick_pressure();

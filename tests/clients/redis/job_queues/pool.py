@@ -94,7 +94,7 @@ class Pool:
                 server.start()
         pool = {
             "list": {name: self._servers[name].address for name in names},
-            "redis": {"listen": f"{HOST}:{self.port}", "together": TOGETHER},
+            "redis": {"listen": f"{HOST}:{self.port}", "together": TOGETHER, "transactions": "split"},
         }
         settings = {"listen": {"admin": self._admin, "data": self._data}, "pools": {"main": pool}}
         self._file.write_text(json.dumps(settings))
