@@ -10,7 +10,7 @@ use super::servers::{PATIENT, RedisProxy, RedisServer, config, three_servers};
 use crate::support::{Process, eventually, finish_with, free_port, wait_for};
 
 /// The keys that the libraries use together in one command or transaction. docs/guide/redis.md has the same groups.
-const TOGETHER: &str = r#"together: ["bull:*", "rq:*", "queues:*", "asgi*", "dramatiq*", "arq:*", ["celery*", "_kombu*", "unacked*", "*.pidbox*"]]"#;
+const TOGETHER: &str = r#"together: ["bull:*", "rq:*", "*queues:*", "asgi*", "dramatiq*", "arq:*", ["celery*", "_kombu*", "unacked*", "*.pidbox*"]]"#;
 
 fn script(name: &str) -> Command {
     let mut command = Command::new("python3");

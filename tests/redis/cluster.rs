@@ -174,6 +174,7 @@ fn nodes_are_dialled_by_their_names_and_a_name_that_does_not_resolve_is_reported
         "`node.invalid:{}` of the Redis Cluster does not resolve",
         nodes[0].address.port()
     ));
+    assert_has(&lost.client().call("FLUSHALL"), "-ERR ringway: ");
 }
 
 #[test]

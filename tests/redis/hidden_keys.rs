@@ -113,9 +113,13 @@ fn commit_without_a_flag_hides_no_key() {
     assert_has(&refusal("`redis.together`"), "has keys");
     assert_eq!(proxy.client().found(100), 100);
 
+    proxy.reload(&config([&servers[0], &servers[2]], "", PATIENT));
+    assert_has(&refusal("has lost its data or is another server"), "its keys may be at the former one");
+
     servers[1].process.kill();
-    proxy.reload(&config(&servers[..1], "", PATIENT));
+    proxy.reload(&config(&servers[..2], "", PATIENT));
     proxy.wait_for_status("r2 cannot be used");
+    proxy.reload(&config(&servers[..1], "", PATIENT));
     assert_has(&refusal("r2 is taken out"), "r2 cannot be asked for its keys");
 }
 

@@ -31,8 +31,14 @@ fn script_that_may_build_keys_runs_only_where_its_keys_stay_together_or_if_the_f
         &proxy.client().call(&format!("MULTI; SET dramatiq 1; {call}; EXEC; KEYS dramatiq*")),
         "errors.; []",
     );
+    for refused in [
+        r#"EVAL "return redis.call('SET', 'other:' .. ARGV[1], 1)" 1 {tagged} a"#,
+        r#"EVAL "return redis.call('MOVE', KEYS[1], 1)" 1 job:a"#,
+    ] {
+        assert_has(&proxy.client().call(refused), "-UNDECLARED");
+    }
     assert!(servers.iter().all(|server| server.client().call("KEYS dramatiq*") == "[]"));
-    assert_eq!(proxy.metric("ringway_errors_total{reason=\"undeclared_keys\",pool=\"main\"}"), 2.0);
+    assert_eq!(proxy.metric("ringway_errors_total{reason=\"undeclared_keys\",pool=\"main\"}"), 4.0);
 
     proxy.reload(&config(
         &servers,

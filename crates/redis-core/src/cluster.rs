@@ -42,8 +42,10 @@ pub(crate) struct Cluster {
     /// The newest list whose host names have been looked up.
     list: NodeList,
     lookups: Lookups,
-    /// Where each node is dialled, by the node's id. A node whose name does not resolve is missing.
+    /// Where each node is dialled, by the node's id. A node without any IP address is missing.
     endpoints: BTreeMap<String, Endpoint>,
+    /// The ids of the nodes whose names do not resolve.
+    unresolved: BTreeSet<String>,
     /// The name of the server to which each node belongs, by the node's id.
     names: BTreeMap<String, NodeId>,
     /// Since when each slot has been moving.
@@ -130,10 +132,14 @@ impl Cluster {
     /// A node whose name does not resolve is dialled at its IP address, if the cluster names one.
     fn find_endpoints(&mut self, now: Duration) {
         self.endpoints.clear();
+        self.unresolved.clear();
         for node in &self.list.nodes {
             let resolved = match self.lookups.resolve(now, &node.address.host) {
                 Resolution::Found(ip) => Some(ip),
-                Resolution::Pending | Resolution::Failed => node.ip,
+                Resolution::Pending | Resolution::Failed => {
+                    self.unresolved.insert(node.id.clone());
+                    node.ip
+                }
             };
             let Some(ip) = resolved else { continue };
             let address = SocketAddr::new(ip, node.address.port);
@@ -172,6 +178,19 @@ impl Cluster {
             Some(NamedReplica { address, is_down: node.has_failed })
         };
         self.list.nodes.iter().filter(is_replica).filter_map(named).collect()
+    }
+
+    /// See [`Facts::lacks_node`](crate::Facts::lacks_node).
+    pub(super) fn lacks_node(&self) -> bool {
+        let is_unreachable =
+            |node: &ClusterNode| !node.slots.is_empty() && !self.endpoints.contains_key(&node.id);
+        self.list.nodes.iter().any(is_unreachable)
+            || (!self.list.unusable_lines.is_empty() && self.missing_slots() > 0)
+    }
+
+    fn missing_slots(&self) -> usize {
+        let ranges = self.list.nodes.iter().flat_map(|node| &node.slots);
+        (SLOTS as usize).saturating_sub(ranges.map(|range| range.clone().count()).sum())
     }
 
     /// Whether a node has named the others, or all have failed to.
@@ -286,16 +305,15 @@ impl Cluster {
             return problem(fault, "start the cluster, or correct the list or the login");
         }
         let nodes = &self.list.nodes;
-        let unresolved = nodes.iter().filter(|node| !self.endpoints.contains_key(&node.id));
+        let unresolved = nodes.iter().filter(|node| self.unresolved.contains(&node.id));
         let describe =
             |node: &ClusterNode| format!("the node `{}` of the Redis Cluster does not resolve", node.address);
         let name_remedy =
             "give the proxy's host a name server that knows the node, or let the node announce another name";
-        if let Some(node) = unresolved.clone().find(|node| !node.slots.is_empty()) {
+        if let Some(node) = unresolved.clone().find(|node| !node.slots.is_empty() && node.ip.is_none()) {
             return problem(describe(node) + ", so its keys get errors", name_remedy);
         }
-        let slots: usize = nodes.iter().flat_map(|node| &node.slots).map(|range| range.clone().count()).sum();
-        let missing = (SLOTS as usize).saturating_sub(slots);
+        let missing = self.missing_slots();
         let warning =
             |fault, remedy| Some(Finding::warning(Code::ClusterFault, Subject::Pool, fault, remedy));
         if let Some(fault) = describe_unusable_line(&self.list) {
@@ -307,7 +325,8 @@ impl Cluster {
             return problem(fault, "`redis-cli --cluster fix` gives them one");
         }
         if let Some(node) = unresolved.clone().find(|node| !node.has_failed) {
-            return warning(describe(node), name_remedy);
+            let fallback = node.ip.map(|ip| format!(", so the proxy dials {ip}")).unwrap_or_default();
+            return warning(describe(node) + &fallback, name_remedy);
         }
         let (slot, _) = self.moving_slots.iter().find(|(_, since)| now > **since + MOVE_TIME_USUAL)?;
         Some(Finding::warning(

@@ -44,6 +44,8 @@ pub struct Facts {
     pub servers: BTreeMap<NodeId, ServerFacts>,
     /// Why the list cannot be read.
     pub list_problem: Option<String>,
+    /// A node of the Redis Cluster has slots and no usable address, so it is none of the servers.
+    pub lacks_node: bool,
 }
 
 /// How far a move is.

@@ -75,6 +75,15 @@ pub(crate) fn server_digest(pool: &str, edition: &Edition, watcher: &Watcher) ->
     digest(pool, &format!("{} {} {}", edition.record.pool, watcher.name(), watcher.endpoint.address))
 }
 
+/// Whether a server has another address than in the record. Its keys may still be at that address.
+pub(crate) fn has_other_address(edition: &Edition, watcher: &Watcher) -> bool {
+    !edition
+        .record
+        .members()
+        .iter()
+        .any(|it| it.id == watcher.listed.id && it.address == watcher.endpoint.address)
+}
+
 /// The digest under which an operator makes another address the primary of a server.
 pub(crate) fn primary_digest(pool: &str, watcher: &Watcher, address: SocketAddr) -> String {
     digest(pool, &format!("{} from {} to {address}", watcher.name(), watcher.endpoint.address))
@@ -425,9 +434,10 @@ fn of_identity(settings: &Settings, keeper: &Keeper, watcher: &Watcher) -> Optio
                     format!(", and with the copies that are left at {source}"),
                 )
             });
+            let flag = if has_other_address(newest, watcher) { " --abandon-keys" } else { "" };
             let remedy = format!(
-                "restore its data or correct its address; or run `ringway commit {digest}` to go on with the keys that it \
-                 has{copies}"
+                "restore its data or correct its address; or run `ringway commit {digest}{flag}` to go on with the keys \
+                 that it has{copies}"
             );
             let fault = format!("{name} at {address} {loss}, so it gets no commands{stop}");
             problem(Code::DataLost, fault, remedy).with_digest(digest)

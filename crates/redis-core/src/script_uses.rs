@@ -56,7 +56,7 @@ impl ScriptCall<'_> {
     /// Whether the keys that the script builds belong to the server of the call, as far as its text shows.
     #[must_use]
     pub fn is_confined(self) -> bool {
-        if !self.rules.is_spread(self.database) || hash_tag(self.key).is_some() {
+        if !self.rules.is_spread(self.database) || self.relies_on_tag() {
             return true;
         }
         let group = self.rules.group_of(self.key);
@@ -78,6 +78,11 @@ impl ScriptCall<'_> {
         )
     }
 
+    /// A key that begins with a text of the script lacks the tag, unless the script adds it.
+    fn relies_on_tag(self) -> bool {
+        hash_tag(self.key).is_some() && self.literals().next().is_none()
+    }
+
     fn literals(&self) -> impl Iterator<Item = &String> {
         self.literal_prefixes.into_iter().flatten()
     }
@@ -87,7 +92,7 @@ impl ScriptUses {
     /// Whether [`Self::add`] would change anything.
     #[must_use]
     pub fn is_new(&self, call: ScriptCall<'_>) -> bool {
-        if hash_tag(call.key).is_some() {
+        if call.relies_on_tag() {
             return false;
         }
         let Some(known) = self.0.get(call.name) else { return self.0.len() < SCRIPTS_MAX };
@@ -351,7 +356,8 @@ mod tests {
             let refused = call(0, "queue:mail", &lacking, &literals);
             assert!(!refused.is_confined(), "{lacking:?}");
             assert!(refused.refusal().contains(r#"write `together: [["job:*", "queue:*"]]`"#));
-            assert!(call(0, "{queue}:mail", &lacking, &literals).is_confined());
+            assert!(call(0, "{queue}:mail", &lacking, &[]).is_confined());
+            assert!(!call(0, "{queue}:mail", &lacking, &literals).is_confined());
             assert!(call(1, "queue:mail", &lacking, &literals).is_confined());
             assert!(!call(0, "", &lacking, &[]).is_confined());
         }

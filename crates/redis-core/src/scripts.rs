@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringway_resp::request::{self, Request};
-use ringway_resp::script::{Reach, literal_prefixes, may_build_keys};
+use ringway_resp::script::{Reach, literal_prefixes, may_build_keys, may_change_database};
 use ringway_resp::write;
 
 /// Bytes of scripts that a pool remembers. Then it forgets all; clients send a script again after `NOSCRIPT`.
@@ -37,6 +37,8 @@ pub struct Script {
     pub may_build_keys: bool,
     /// The starts of such keys that stand in its text.
     pub literal_prefixes: Vec<String>,
+    /// The script may use another database than that of its call.
+    pub may_change_database: bool,
 }
 
 impl Scripts {
@@ -69,6 +71,7 @@ impl Scripts {
             reach,
             may_build_keys: reach != Reach::Nothing && may_build_keys(text),
             literal_prefixes: literal_prefixes(text),
+            may_change_database: may_change_database(text),
         };
         self.known.insert(digest, Arc::new(script));
     }

@@ -8,7 +8,7 @@ const OVER_ALL_KEYS: [&str; 6] = ["dbsize", "flushall", "flushdb", "keys", "rand
 const WITHOUT_DATA: [&str; 8] = ["command", "echo", "info", "ping", "publish", "pubsub", "spublish", "time"];
 
 /// Commands with more than one key. So are those whose names end with `store`.
-const WITH_SEVERAL_KEYS: [&str; 27] = [
+const WITH_SEVERAL_KEYS: [&str; 29] = [
     "bitop",
     "blmove",
     "blpop",
@@ -19,6 +19,8 @@ const WITH_SEVERAL_KEYS: [&str; 27] = [
     "copy",
     "del",
     "exists",
+    "georadius",
+    "georadiusbymember",
     "lcs",
     "lmove",
     "mget",
@@ -107,29 +109,44 @@ pub fn may_build_keys(script: &[u8]) -> bool {
     })
 }
 
-/// The starts of keys that stand in a script's text, such as `job:` in `'job:' .. id`. Only the first ones are returned.
+/// Whether a script may leave its database, which can be on another server than the other databases.
+#[must_use]
+pub fn may_change_database(script: &[u8]) -> bool {
+    let code = without_comments(script).to_ascii_lowercase();
+    let tokens: Vec<&str> = code.lines().flat_map(tokens_of).collect();
+    let has_call = |names: &[&str]| {
+        tokens.windows(5).any(
+            |it| matches!(it, ["call" | "pcall", "(", "'" | "\"", name, "'" | "\""] if names.contains(name)),
+        )
+    };
+    let has_option = || tokens.windows(3).any(|it| matches!(it, ["'" | "\"", "db", "'" | "\""]));
+    has_call(&["select", "move", "swapdb"]) || (has_call(&["copy"]) && has_option())
+}
+
+/// The texts with which the first keys of a script's calls begin, such as `job:` in `redis.call('GET', 'job:' .. id)`. Only
+/// the first ones are returned. A text elsewhere may be a value.
 #[must_use]
 pub fn literal_prefixes(script: &[u8]) -> Vec<String> {
+    let code = without_comments(script);
     let mut prefixes = Vec::new();
-    for line in without_comments(script).lines() {
-        for (position, _) in line.match_indices(['\'', '"']) {
-            let literal = &line[position + 1..];
-            let rest = literal.trim_start_matches(|it: char| it.is_ascii_alphanumeric() || "_-".contains(it));
-            let name = &literal[..literal.len() - rest.len()];
-            let is_name = name.starts_with(char::is_alphabetic) && rest.starts_with(':');
-            let is_message = rest.starts_with(": ");
-            let before = line[..position].trim_end();
-            let may_be_appended = before.is_empty() || before.ends_with("..");
-            let prefix = format!("{name}:");
-            if is_name && !is_message && !may_be_appended && !prefixes.contains(&prefix) {
-                prefixes.push(prefix);
-            }
-            if prefixes.len() == PREFIXES_MAX {
-                return prefixes;
-            }
+    for prefix in code.split("call").skip(1).filter_map(prefix_of_first_key) {
+        if !prefixes.contains(&prefix) && prefixes.len() < PREFIXES_MAX {
+            prefixes.push(prefix);
         }
     }
     prefixes
+}
+
+/// `arguments` follow the word `call`.
+fn prefix_of_first_key(arguments: &str) -> Option<String> {
+    let command = str::from_utf8(first_literal(arguments.as_bytes())?).ok()?.to_ascii_lowercase();
+    let (_, key) = arguments.split_once(',').filter(|(before, _)| !before.contains(')'))?;
+    let key = key.trim_start();
+    let literal = key.strip_prefix("string.format(").unwrap_or(key).strip_prefix(['\'', '"'])?;
+    let rest = literal.trim_start_matches(|it: char| it.is_ascii_alphanumeric() || "_-".contains(it));
+    let name = &literal[..literal.len() - rest.len()];
+    let is_prefix = name.starts_with(char::is_alphabetic) && rest.starts_with(':') && !rest.starts_with(":{");
+    (is_prefix && !WITHOUT_DATA.contains(&command.as_str())).then(|| format!("{name}:"))
 }
 
 /// A script with a space in place of each comment. In a string, `--` begins no comment.
@@ -177,21 +194,25 @@ fn long_bracket_length(text: &[u8]) -> Option<usize> {
 
 /// Whether the tokens after a table's name assign to the table, or to one of its items.
 fn is_assigned_to(rest: &[&str]) -> bool {
-    let mut after_index = match rest {
+    let after_index = match rest {
         ["[", index @ ..] => {
             let end = index.iter().take(INDEX_TOKENS_MAX).position(|token| *token == "]");
             end.map_or(&[][..], |end| &index[end + 1..])
         }
         _ => rest,
     };
-    // An assignment can have several targets.
+    matches!(after_further_targets(after_index), ["=", next, ..] if *next != "=")
+}
+
+/// Skips the further targets of an assignment or a loop.
+fn after_further_targets<'a, 't>(mut tokens: &'a [&'t str]) -> &'a [&'t str] {
     for _ in 0..TARGETS_MAX {
-        after_index = match after_index {
+        tokens = match tokens {
             [",", _, "[", _, "]", rest @ ..] | [",", _, rest @ ..] => rest,
             _ => break,
         };
     }
-    matches!(after_index, ["=", next, ..] if *next != "=")
+    tokens
 }
 
 /// The words and the single signs of a line.
@@ -215,11 +236,14 @@ fn names_of_declared_keys<'t>(tokens: &[&'t str]) -> BTreeSet<&'t str> {
                 declared.insert(*name);
                 continue;
             }
-            [_, "=", "=", ..] => continue,
-            // The first value belongs to the first name of the list.
-            [name, "=", ..] if tokens[..position].ends_with(&[","]) => (*name, &[][..]),
-            [name, "=" | "in", value @ ..] | [name, ",", _, "=", value @ ..] => (*name, value),
-            _ => continue,
+            [name, rest @ ..] => match after_further_targets(rest) {
+                ["=", "=", ..] => continue,
+                // The first value belongs to the first name of the list.
+                ["=", value @ ..] if !tokens[..position].ends_with(&[","]) => (*name, value),
+                ["=" | "in", ..] => (*name, &[][..]),
+                _ => continue,
+            },
+            [] => continue,
         };
         if after_declared_key(value, &BTreeSet::new()).is_some() {
             declared.insert(name);
@@ -291,6 +315,9 @@ mod tests {
             "local first, key = KEYS[1], @ return redis.call('llen', key)",
             "return server.call('RPOPLPUSH', KEYS[1], @)",
             "return redis.call('PFCOUNT', KEYS[1], @)",
+            "return redis.call('GEORADIUS', KEYS[1], 0, 0, 1, 'm', 'STORE', @)",
+            "local key = KEYS[1] local key, a, b = @, 1, 2 return redis.call('GET', key)",
+            "local key = KEYS[1] for key, value in pairs({[@] = 1}) do redis.call('SET', key, value) end",
             "local run = redis.call return run('GET', @)",
             "local key = KEYS[1] local function get(key) return redis.call('GET', key) end return get(@)",
             "redis.call('GET', KEYS[1]) -- first\nreturn redis.call(ARGV[2], @)",
@@ -362,9 +389,23 @@ mod tests {
 
     #[test]
     fn literal_is_a_prefix_only_at_the_start_of_a_key() {
-        let script = "redis.call('SET', 'job:' .. id, string.format(\"lock-1:%s\", id)) -- 'old:'\n\
-                      local key = KEYS[1] .. 'de:' .. id if not key then return {err = 'missing: key'} end";
+        let script = "redis.call('SET', 'job:' .. id, 'value:1') -- redis.call('GET', 'old:')\n\
+                      redis.pcall(\"GET\", string.format(\"lock-1:%s\", id)) redis.call('PUBLISH', 'news:', 1)\n\
+                      local id = 'repeat:' .. n redis.call('GET', KEYS[1] .. 'de:' .. id) redis.call('GET', 'a:{b}')";
         assert_eq!(literal_prefixes(script.as_bytes()), ["job:", "lock-1:"]);
+    }
+
+    #[test]
+    fn call_that_leaves_the_database_is_found() {
+        for (call, leaves) in [
+            ("'SELECT', 0", true),
+            ("\"move\", KEYS[1], 1", true),
+            ("'COPY', KEYS[1], KEYS[2], 'DB', 1", true),
+            ("'COPY', KEYS[1], KEYS[2]", false),
+            ("'SET', KEYS[1], 'move'", false),
+        ] {
+            assert_eq!(may_change_database(format!("redis.call({call})").as_bytes()), leaves, "{call}");
+        }
     }
 
     #[test]

@@ -332,7 +332,12 @@ impl Supervisor {
             && let Some((number, request)) = self.orders.pop_front()
         {
             let refusal = |problem| Err(CommitError::Refused(problem));
+            let replacement = match &request {
+                Request::Commit(digest, _) | Request::Move(digest, _) => self.refusal_of_replacement(digest),
+                Request::Abandon(_) | Request::Pause(..) => None,
+            };
             let result = match request {
+                _ if replacement.is_some() => replacement.map(refusal),
                 Request::Commit(digest, _) if self.changes_owners(&digest) => {
                     self.commit_without_keys(number, &digest).err().map(refusal)
                 }

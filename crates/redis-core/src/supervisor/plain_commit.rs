@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Supervisor;
+use crate::findings;
 use crate::mover::MoveOptions;
 use crate::watcher::Watcher;
 
@@ -20,7 +21,23 @@ impl Supervisor {
         }
     }
 
-    /// Refuses such a commit if a server that gives partitions away has keys. Otherwise the commit begins a move, because
+    /// The refusal of a digest that accepts an empty server at another address. The former one may still have the keys.
+    pub(super) fn refusal_of_replacement(&self, digest: &str) -> Option<String> {
+        let edition = self.keeper.in_force.as_ref()?;
+        let is_meant = |it: &&Watcher| digest == findings::server_digest(&self.settings.pool, edition, it);
+        let name = self
+            .watchers
+            .values()
+            .find(is_meant)
+            .filter(|it| findings::has_other_address(edition, it))?
+            .name();
+        Some(format!(
+            "{name} has another address, and its keys may be at the former one; to move them, list that address as {name}, \
+             and the new server under another name; `--abandon-keys` gives them up"
+        ))
+    }
+
+    /// Refuses a change of owners if a server that gives partitions away has keys. Otherwise the commit begins a move, because
     /// clients can write until that server is fenced.
     pub(super) fn commit_without_keys(&mut self, number: u64, digest: &str) -> Result<(), String> {
         let sources: Option<BTreeSet<&str>> =

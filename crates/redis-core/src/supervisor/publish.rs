@@ -191,6 +191,7 @@ impl Supervisor {
                 .any(|watcher| watcher.report.as_ref().is_ok_and(|report| report.has_pattern_subscribers)),
             servers,
             list_problem: self.list_problem.clone(),
+            lacks_node: self.cluster.lacks_node(),
         }))
     }
 

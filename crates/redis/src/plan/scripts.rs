@@ -29,6 +29,15 @@ impl Planner<'_> {
     /// whose keys no group, hash tag or whole database keeps together.
     pub(super) fn admit_script(&self, command: &Command, request: Request<'_>) -> Result<(), Vec<u8>> {
         let Some(Suspect { name, script }) = self.suspect(command, request) else { return Ok(()) };
+        if script.as_ref().is_some_and(|script| script.may_change_database)
+            && self.examines_script(&name)
+            && !self.relies_on_one_server(command)
+        {
+            return Err(write::error(&format!(
+                "UNDECLARED ringway: the script `{name}` uses another database, which may be on another server; call it \
+                 in that database, or add it to `trusted_scripts`"
+            )));
+        }
         let rules = &self.keys.facts.rules;
         let mut declared = None;
         command.for_each_key(request, |key| declared = declared.or(Some(key)));
@@ -42,7 +51,7 @@ impl Planner<'_> {
             rules,
         };
         let is_changing_group = rules.group_of(key).is_none() && self.has_group(key);
-        if self.examines_script(&name) && !call.is_confined() && !is_changing_group {
+        if self.is_sharded() && self.examines_script(&name) && !call.is_confined() && !is_changing_group {
             let is_unseen = command.action == Action::ScriptByDigest && script.is_none();
             return Err(if is_unseen { write::error(NOSCRIPT) } else { write::error(&call.refusal()) });
         }
@@ -57,7 +66,9 @@ impl Planner<'_> {
     pub(super) fn existing_scripts(&self, request: Request<'_>) -> Merge {
         let is_callable = |digest: &[u8]| {
             let name = write::echo(digest).to_ascii_lowercase();
-            !self.examines_script(&name) || self.view.shared.scripts().by_hex_digest(digest).is_some()
+            !self.is_sharded()
+                || !self.examines_script(&name)
+                || self.view.shared.scripts().by_hex_digest(digest).is_some()
         };
         let own = write::array(&Vec::from_iter(
             request.words_from(2).map(|digest| write::integer(u8::from(is_callable(digest)))),
@@ -74,7 +85,11 @@ impl Planner<'_> {
     /// A node of a Redis Cluster refuses the keys of other nodes itself.
     fn examines_script(&self, name: &str) -> bool {
         let options = &self.view.options;
-        self.keys.servers().len() > 1 && !options.is_cluster && !options.trusted_scripts.contains(name)
+        !options.is_cluster && !options.trusted_scripts.contains(name)
+    }
+
+    fn is_sharded(&self) -> bool {
+        self.keys.servers().len() > 1
     }
 
     fn suspect(&self, command: &Command, request: Request<'_>) -> Option<Suspect> {
@@ -84,7 +99,7 @@ impl Planner<'_> {
             Some(digest) => shared.scripts().get(digest).cloned(),
             None => shared.scripts().named_by(request).cloned(),
         };
-        if script.as_ref().is_some_and(|script| !script.may_build_keys) {
+        if script.as_ref().is_some_and(|script| !script.may_build_keys && !script.may_change_database) {
             return None;
         }
         let name = match digest {

@@ -10,6 +10,7 @@ use ringway_resp::merge::InfoOptions;
 use ringway_resp::reply::Reply;
 use ringway_resp::request::Request;
 use ringway_resp::{merge, parse_integer, write};
+use ringway_route::Reason;
 
 use super::{Part, Plan, Planner};
 use crate::client::gather::{Merge, unless_all_fail, unless_error};
@@ -28,6 +29,17 @@ impl Planner<'_> {
         let (all, of_database) = (0..self.view.servers.len(), self.keys.servers());
         let (version, shown) = (self.version, self.shown_servers());
         match kind {
+            ServerCommand::DbSize
+            | ServerCommand::Keys
+            | ServerCommand::RandomKey
+            | ServerCommand::Scan
+            | ServerCommand::FlushAll
+            | ServerCommand::FlushDb
+                if self.keys.facts.lacks_node =>
+            {
+                let text = "a node of the Redis Cluster has no usable address; see `ringway status`";
+                Plan::Reply(self.view.failure(Reason::NoLiveOwner, None, text).reply)
+            }
             ServerCommand::DbSize if shown.is_empty() => Plan::Reply(write::integer(0)),
             ServerCommand::Keys if shown.is_empty() => Plan::Reply(b"*0\r\n".to_vec()),
             ServerCommand::RandomKey if shown.is_empty() => Plan::Reply(write::null(version)),

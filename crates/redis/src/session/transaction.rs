@@ -148,7 +148,10 @@ impl Session {
         let mut remedies = vec!["give them one {tag}".to_owned()];
         if !self.worker.is_cluster {
             if !patterns.is_empty() {
-                remedies.push(format!("write `{}`", together_setting(patterns.iter().map(String::as_str))));
+                remedies.push(format!(
+                    "write `{}`, with the application's other keys in that group",
+                    together_setting(patterns.iter().map(String::as_str))
+                ));
             }
             remedies.push("give the application a database of its own".to_owned());
         }

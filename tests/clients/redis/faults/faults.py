@@ -177,7 +177,8 @@ def restart_empty(target: Target) -> None:
     target.pause(0.5, 1.5)
 
     def commit() -> bool:
-        return any(target.proxy.run("commit", offer).returncode == 0 for offer in target.proxy.offered_digests()[:1])
+        offers = target.proxy.offered_digests()[:1]
+        return any(target.proxy.run("commit", offer, "--abandon-keys").returncode == 0 for offer in offers)
 
     until(f"{target.proxy.name} takes `ringway commit {digest}`", commit)
     target.note(f"commit at {target.proxy.name}")

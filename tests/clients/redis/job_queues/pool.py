@@ -16,18 +16,12 @@ from servers import Server
 TOGETHER = [
     "bull:*",
     "rq:*",
-    "queues:*",
+    "*queues:*",
     "asgi*",
     "dramatiq*",
     "arq:*",
     ["celery*", "_kombu*", "unacked*", "*.pidbox*"],
 ]
-# These libraries call a script by its digest, so a restarted proxy does not know its text, and refuses a move. Each
-# script uses only its declared key.
-HARMLESS_SCRIPTS = {
-    "4f30a2b0c2d7759adb15efd0d270a583531c67e2": "Huey",
-    "f4a8a5467f9f4697a26fdfb839476b9ee52e897c": "Sidekiq",
-}
 # Slowness alone must not fail the run.
 STEP_SECONDS_MAX = 180
 # The time that the notification MOVING gives a client.
@@ -60,7 +54,7 @@ class Pool:
         self._list_servers(names)
         self._operate("reload")
         digest = until("the proxy offers a move", self._offered_digest, STEP_SECONDS_MAX)
-        self._commit_move(digest)
+        self._operate("commit", digest, "--move")
         self._operate("status", "--wait")
 
     def end_servers_except(self, names):
@@ -102,17 +96,6 @@ class Pool:
     def _offered_digest(self):
         offer = re.search(r"ringway commit (main-\w+) --move", self._run("status", "--json").stdout)
         return offer[1] if offer else None
-
-    def _commit_move(self, digest):
-        try:
-            self._operate("commit", digest, "--move")
-        except Stuck as refusal:
-            scripts = re.findall(r"`([0-9a-f]{40})`", str(refusal))
-            if not scripts or not all(script in HARMLESS_SCRIPTS for script in scripts):
-                raise
-            libraries = " and ".join(HARMLESS_SCRIPTS[script] for script in scripts)
-            self._log(f"the move needs --allow-scripts for {libraries}")
-            self._operate("commit", digest, "--move", "--allow-scripts")
 
     def _operate(self, *arguments):
         """Runs a command of `ringway` that must succeed, and returns its output."""
