@@ -396,6 +396,8 @@ impl World {
                         .any(|loss| loss >= *at)
                         || self.proxies[commands[write].proxy].running_since + GRACE >= *at
                         || self.operator.busy_at + GRACE >= *at
+                        // A proxy that reaches no other server uses one that a commit has skipped.
+                        || (self.operator.may_have_skipped(*shard) && !self.members_in_force().contains(shard))
                 }
             };
             let is_unseen = matches!(commands[read].result, Some(Result::Found(found)) if found < Some(write))

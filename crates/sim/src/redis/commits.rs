@@ -136,7 +136,9 @@ impl World {
                 let facts = self.proxies[proxy].facts.clone();
                 let is_known =
                     self.audit.serving.as_ref().is_some_and(|(record, _)| record.stamp.version > 1);
-                self.check(is_known && facts.is_some(), Invariant::Commit, || {
+                // A starting proxy can turn a move around before it serves.
+                let is_followed = facts.is_some() || self.is_moving();
+                self.check(is_known && is_followed, Invariant::Commit, || {
                     format!("{list:?} is committed, and not in force")
                 });
             }

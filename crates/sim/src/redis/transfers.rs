@@ -45,7 +45,7 @@ impl World {
     fn write_pair(&mut self, proxy: usize) {
         let pair = self.rng.below(PAIRS);
         let has_tag = self.rng.below(4) > 0;
-        let keys = keys_of(proxy, pair, has_tag);
+        let keys = self.keys_of(proxy, pair, has_tag);
         let [Some(first), Some(second)] = keys.each_ref().map(|key| self.proxies[proxy].route_now(key))
         else {
             return;
@@ -76,7 +76,9 @@ impl World {
 
     /// Reads a pair that any proxy writes.
     fn read_pair(&mut self, proxy: usize) {
-        let keys = keys_of(self.rng.below(TEST_PROXY), self.rng.below(PAIRS), true);
+        let writer = self.rng.below(TEST_PROXY);
+        let pair = self.rng.below(PAIRS);
+        let keys = self.keys_of(writer, pair, true);
         let Some(shard) = self.proxies[proxy].route_now(&keys[0]) else { return };
         self.proxies[proxy].transfer = Transfer::Reading;
         let commands = keys.map(|key| write::command(["LINDEX", &key, "-1"]));
@@ -124,9 +126,10 @@ impl World {
         let partial = self.audit.transfers.iter().find(is_partial).copied();
         self.check(partial.is_none(), Invariant::Atomic, || format!("#{partial:?} is applied in part"));
     }
-}
 
-fn keys_of(proxy: usize, pair: usize, has_tag: bool) -> [String; 2] {
-    let start = if has_tag { format!("{{p{proxy}t{pair}}}") } else { format!("p{proxy}t{pair}") };
-    ["from", "to"].map(|end| format!("{start}{end}"))
+    /// Each process has keys of its own. A late write of an ended process can follow those of the next one.
+    fn keys_of(&self, proxy: usize, pair: usize, has_tag: bool) -> [String; 2] {
+        let name = format!("p{proxy}s{}t{pair}", self.proxies[proxy].running_since.as_millis());
+        ["from", "to"].map(|end| if has_tag { format!("{{{name}}}{end}") } else { format!("{name}{end}") })
+    }
 }
