@@ -78,6 +78,13 @@ fn rare_redis_moves_keep_every_invariant() {
     }
 }
 
+#[test]
+fn pool_recovers_after_all_servers_restart_empty_during_a_commit() {
+    let Outcome { counts, violation, .. } = run_with_transfers(7676, Trace::Off);
+    assert!(counts.contains_key("commit incomplete") && counts["restarts empty"] >= 3, "{counts:?}");
+    assert_eq!(violation, None);
+}
+
 /// About one schedule in a hundred has this fault.
 #[test]
 fn target_that_loses_its_copies_in_the_clean_up_breaks_no_invariant() {

@@ -110,14 +110,16 @@ impl Commit {
     fn check(&mut self, io: &Io, keeper: &Keeper, watchers: &Watchers, is_late: bool) -> Result<(), String> {
         let is_silent =
             |watcher: &&Watcher| !watcher.has_reported_since(self.began_in) && watcher.has_primary;
-        let is_busy = keeper.accepted.is_some()
+        let is_admission = matches!(self.order, Order::Admit(_));
+        // An accepted edition that all members have lost settles only after an admission.
+        let is_lost = is_admission && keeper.have_all_members_lost_data(watchers);
+        let is_busy = (keeper.accepted.is_some() && !is_lost)
             || keeper.open_offers(watchers).any(|(_, offer)| !keeper.is_stale(io.now, offer));
         let is_behind = |watcher: &&Watcher| {
             let newest = keeper.newest().filter(|newest| newest.record.has_member(watcher.name()));
             let standing = newest.map(|newest| keeper.standing(watcher, newest));
             // A source that has lost its data during a hold cannot end it, so the other servers stay behind.
-            let may_be_behind = matches!(self.order, Order::Admit(_));
-            standing.is_some_and(|it| it.needs_repair() && !(may_be_behind && it == Standing::Behind))
+            standing.is_some_and(|it| it.needs_repair() && !(is_admission && it == Standing::Behind))
         };
         let awaited = watchers.values().find(|watcher| is_silent(watcher) || is_behind(watcher));
         match awaited {
@@ -127,9 +129,9 @@ impl Commit {
             _ => return Ok(()),
         }
         let changed = || "the servers or the settings have changed".to_owned();
-        let (record, writes) = match (&self.order, &keeper.in_force) {
+        let (record, writes) = match (&self.order, keeper.newest()) {
             (Order::Place { layout, moving, replaces }, in_force)
-                if *replaces == in_force.as_ref().map(Edition::stamp) =>
+                if *replaces == in_force.map(Edition::stamp) =>
             {
                 self.plan((layout, moving.as_deref()), keeper, watchers)?
             }
@@ -283,7 +285,7 @@ impl Commit {
                 _ if is_late => return Err(fail("it does not respond")),
                 _ if *is_sent || !watcher.is_idle() => break,
                 _ => {
-                    let job = next_job(keeper, io.now, watcher, write, (record, self.change));
+                    let job = next_job(keeper, io.now, watcher, write, (record, self.change, &self.order));
                     watcher.begin(io.now, job.ok_or_else(|| fail("its record has changed meanwhile"))?);
                     *is_sent = true;
                     break;
@@ -331,6 +333,13 @@ impl Keeper {
         })
     }
 
+    fn have_all_members_lost_data(&self, watchers: &Watchers) -> bool {
+        self.newest().is_some_and(|newest| {
+            let mut members = watchers.values().filter(|watcher| newest.record.has_member(watcher.name()));
+            members.all(|member| self.standing(member, newest).has_lost_data())
+        })
+    }
+
     /// Format 1 has no offers. So after the first write of a first placement, the other members count as having lost it.
     fn trust_first_members(&mut self, edition: &Edition, watchers: &Watchers) {
         for (state, watcher) in self.servers.values_mut().zip(watchers.values()) {
@@ -361,7 +370,7 @@ fn next_job(
     now: Duration,
     watcher: &Watcher,
     write: &Write,
-    (record, change): (&Record, u64),
+    (record, change, order): (&Record, u64, &Order),
 ) -> Option<Job> {
     let (stored, name) = (watcher.stored(), watcher.name());
     let edition = stored.and_then(|stored| stored.edition.clone());
@@ -386,8 +395,8 @@ fn next_job(
             let is_rolled_back = keeper
                 .newest()
                 .is_some_and(|newest| keeper.standing(watcher, newest) == Standing::RolledBack);
-            let is_as_planned =
-                if decided.is_in_force() { edition.is_none() || is_rolled_back } else { is_offered };
+            let needs_offer = !decided.is_in_force() && matches!(order, Order::Place { .. });
+            let is_as_planned = if needs_offer { is_offered } else { edition.is_none() || is_rolled_back };
             is_as_planned.then(|| store(watcher, Edition::clone(decided)))
         }
     }
