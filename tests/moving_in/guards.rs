@@ -185,7 +185,11 @@ fn header_value_of_a_route_goes_only_to_requests_of_that_route() {
     ] {
         let request = format!("{line} HTTP/1.1\r\n{header}\r\nConnection: close\r\n\r\n");
         let response = raw(&site.proxy.url, request.as_bytes());
-        assert!(response.starts_with("HTTP/1.1 200"), "{request}{response}");
+        let has_two_readings = line.contains("admin");
+        assert!(
+            response.starts_with(if has_two_readings { "HTTP/1.1 400" } else { "HTTP/1.1 200" }),
+            "{request}{response}"
+        );
         assert_eq!(response.contains("token: secret"), has_secret, "{request}{response}");
     }
 }

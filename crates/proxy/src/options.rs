@@ -258,7 +258,8 @@ impl KeySource {
     }
 
     /// Whether no request has a key without a certificate.
-    pub(crate) fn demands_certificate(&self) -> bool {
+    #[must_use]
+    pub fn demands_certificate(&self) -> bool {
         match self {
             Self::Certificate(_) => true,
             Self::First(sources) => sources.iter().all(Self::demands_certificate),

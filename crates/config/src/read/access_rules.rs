@@ -4,8 +4,8 @@ use http::HeaderName;
 use ipnet::IpNet;
 use ringway_proxy::edge::EdgeOptions;
 use ringway_proxy::{
-    AccessRule, GuardFlaw, GuardFlawKind, PathTemplate, RULES_MAX, RequestMatch, RouteConditions,
-    RoutingOptions, RuleFlaw,
+    AccessRule, FrontDoor, GuardFlaw, GuardFlawKind, PathTemplate, RULES_MAX, RequestMatch, RouteConditions,
+    RouteOptions, RoutingOptions, RuleFlaw,
 };
 
 use super::front_door::{REFUSED, networks, warn_of_shut_door};
@@ -165,24 +165,11 @@ pub(super) fn check_routes(items: &[Field<'_>], routing: &RoutingOptions) {
     }
     let removed = routing.removed_headers();
     for (item, route) in items.iter().zip(&routing.routes) {
-        let Some(policy) = routing.policies.get(&route.name) else { continue };
-        refuse_removed_header(item, &policy.conditions, &removed);
-        let refuses_clients = policy.front_door.as_ref().is_some_and(|door| {
-            let has_error = door.answer.as_ref().is_some_and(|it| it.status.is_client_error());
-            has_error || !door.allow.is_empty() || !door.deny.is_empty()
-        });
-        if refuses_clients
-            && let Some(path) = single_folder(route.matching.path.as_ref())
-            && path != "/"
-        {
-            let bare = path.trim_end_matches('/');
-            item.refuse(format!("`{path}` matches only this path, and nothing below it"))
-                .accepted("a path, with `/**` at the end if it stands for everything below it")
-                .because(format!("the route does not guard paths like `{path}x`"))
-                .remedy(format!(
-                    "write `{path}**` to guard them, too; for only this path, write `path: '{bare}', ignore_final_slash: true`"
-                ));
+        let policy = routing.policies.get(&route.name);
+        if let Some(policy) = policy {
+            refuse_removed_header(item, &policy.conditions, &removed);
         }
+        refuse_narrow_route(item, route, policy.and_then(|policy| policy.front_door.as_ref()));
     }
     for GuardFlaw { route, guard, kind } in routing.guard_flaws() {
         let guarded = format!("routes[{guard}], `{}`", echo(&routing.routes[guard].name));
@@ -204,6 +191,26 @@ pub(super) fn check_routes(items: &[Field<'_>], routing: &RoutingOptions) {
                 )),
         }
     }
+}
+
+/// Like [`refuse_narrow_path`], for the guards of a route. Limits and headers of the start page alone are usual.
+fn refuse_narrow_route(item: &Field<'_>, route: &RouteOptions, door: Option<&FrontDoor>) {
+    let Some(path) = single_folder(route.matching.path.as_ref()) else { return };
+    let judges_clients = route.key.demands_certificate()
+        || door.is_some_and(|door| !door.allow.is_empty() || !door.deny.is_empty());
+    let is_page = door.and_then(|door| door.answer.as_ref()).is_some_and(|it| it.status.as_u16() < 400);
+    let exact = match path.trim_end_matches('/') {
+        "" if judges_clients => "pattern: '^/$'".to_owned(),
+        "" => return,
+        bare if judges_clients || (door.is_some_and(FrontDoor::has_guard) && !is_page) => {
+            format!("path: '{bare}', ignore_final_slash: true")
+        }
+        _ => return,
+    };
+    item.refuse(format!("`{path}` matches only this path, and nothing below it"))
+        .accepted("a path, with `/**` at the end if it stands for everything below it")
+        .because(format!("the route does not guard paths like `{path}x`"))
+        .remedy(format!("write `{path}**` to guard them, too; for only this path, write `{exact}`"));
 }
 
 fn refuse_removed_header(item: &Field<'_>, conditions: &RouteConditions, removed: &[HeaderName]) {

@@ -11,17 +11,20 @@ pub(super) fn read(
     target_bytes_max: usize,
 ) -> Option<PathRewrite> {
     route.has_pattern("rewrite", "^[/{]");
-    let drops_rest = matching.path.as_ref().is_none_or(|path| path.to_string().ends_with("/**"));
-    // One file for all paths is usual.
     let (text, _) = route.text("rewrite")?;
-    if drops_rest && !text.contains('.') {
+    let is_folder = text.ends_with('/');
+    let drops_rest = matching.path.as_ref().is_none_or(|path| {
+        let entries = path.to_string();
+        let is_open_pattern =
+            is_folder && path.has_pattern() && !entries.ends_with('$') && !text.contains('{');
+        is_open_pattern || entries.split(' ').any(|entry| entry.ends_with("/**"))
+    });
+    // One file for all paths is usual.
+    if drops_rest && (is_folder || !text.contains('.')) {
         let problem = "replaces the whole path, and not only its prefix";
         // In nginx, a folder takes the rest of the path. Writes of all paths would go to one name here.
-        let report = if text.ends_with('/') {
-            route.refuse("rewrite", problem)
-        } else {
-            route.warn("rewrite", problem)
-        };
+        let report =
+            if is_folder { route.refuse("rewrite", problem) } else { route.warn("rewrite", problem) };
         report
             .accepted("a rewrite with all parts that the backend needs")
             .because("the rest of the client's path is dropped")

@@ -363,3 +363,87 @@ fn path_of_a_guard_that_ends_with_a_slash_is_refused_and_the_printed_path_guards
         );
     }
 }
+
+#[test]
+fn each_entry_of_a_guarded_list_holds_or_the_file_is_refused() {
+    let canary = "headers: { X-C: '1' }";
+    let allow = "allow: [10.0.0.1]";
+    for (earlier, guarded) in [
+        (
+            "match: { path: ['/admin/**', '/app/**'] }".to_owned(),
+            format!("match: {{ path: ['/admin/**', /m] }}, {allow}"),
+        ),
+        (
+            format!("match: {{ path: '/admin/**', {canary} }}"),
+            format!("match: {{ path: ['/admin/**', /m] }}, {allow}"),
+        ),
+        (
+            format!("match: {{ host: a.example, {canary} }}"),
+            format!("match: {{ host: [a.example, b.example] }}, {allow}"),
+        ),
+        (
+            format!("match: {{ path: '/admin/**', {canary} }}"),
+            format!("match: {{ pattern: '^/(a|admin)(/|$)' }}, {allow}"),
+        ),
+        (
+            format!("match: {{ path: '/admin/**', {canary} }}, deny: [192.0.2.1]"),
+            format!("match: {{ path: '/admin/**' }}, deny: [192.0.2.1], {allow}"),
+        ),
+    ] {
+        match Site::load(&format!("routes: [{{ {earlier}, pool: a }}, {{ {guarded}, pool: a }}]")) {
+            Ok(site) => assert_eq!(
+                status(&site, "GET /admin/x", &[("host", "a.example"), ("x-c", "1")]),
+                403,
+                "{earlier}"
+            ),
+            Err(problems) => assert!(problems.contains("to every client"), "{problems}"),
+        }
+    }
+}
+
+#[test]
+fn request_gets_400_exactly_if_the_routes_of_its_readings_write_different_headers() {
+    let changes = [
+        "",
+        ", request: { set: { X-Real-IP: '{client}' } }",
+        ", request: { add: { Key: a } }",
+        ", request: { set: { Host: in } }",
+    ];
+    for (first, second) in changes.iter().flat_map(|first| changes.iter().map(move |second| (first, second)))
+    {
+        let routes = format!(
+            "routes: [{{ match: {{ path: '/api/**', method: GET }}, pool: a{first} }}, {{ pool: a{second} }}]"
+        );
+        let site = Site::load(&routes).unwrap();
+        let expected = if first == second { 200 } else { 400 };
+        for line in ["GET /api/../admin", "GET /%61pi/x", "GET //api/x", "GET /x/%2e%2e/api/x"] {
+            assert_eq!(status(&site, line, &[]), expected, "{line}: {routes}");
+        }
+        assert_eq!(
+            ["GET /api/a%2Fb/../c", "GET /x//y"].map(|line| status(&site, line, &[])),
+            [200; 2],
+            "{routes}"
+        );
+    }
+    let routes = "routes: [{ match: { path: '/api/**', method: GET }, pool: a, request: { set: { Key: a } } }, { pool: a }]";
+    assert_eq!(status(&Site::load(routes).unwrap(), "HEAD /api/../admin", &[]), 400);
+}
+
+#[test]
+fn folder_as_a_rewrite_or_as_the_path_of_any_guard_is_refused() {
+    for route in [
+        "match: { path: '/api/**' }, rewrite: /v1.0/",
+        "match: { path: ['/api/**', /x] }, rewrite: /v1/",
+        "match: { pattern: '^/api/' }, rewrite: /v1/",
+        "match: { path: /admin/ }, key: { certificate: dns }",
+        "match: { path: /api/ }, request: { remove: [X-User] }",
+        "match: { host: a.example, path: / }, allow: [10.0.0.1]",
+    ] {
+        let problems =
+            Site::load(&format!("routes: [{{ {route}, pool: a }}, {{ pool: a }}]")).err().expect(route);
+        assert!(
+            problems.contains("replaces the whole path") || problems.contains("nothing below it"),
+            "{problems}"
+        );
+    }
+}

@@ -39,6 +39,8 @@ pub(crate) struct AccessControl {
     pub(super) headers_of_rules: Vec<HeaderName>,
     /// The choice of a route depends on a parameter of the query.
     has_routes_by_query: bool,
+    /// A route to ordinary servers writes request headers of its own.
+    pub(super) has_routes_with_values: bool,
 }
 
 /// A request before the guards.
@@ -125,6 +127,10 @@ impl AccessControl {
             removed_headers: options.removed_headers(),
             headers_of_rules,
             has_routes_by_query: policies.iter().any(|policy| !policy.conditions.query.is_empty()),
+            has_routes_with_values: policies.iter().any(|policy| {
+                let mut changes = policy.front_door.iter().flat_map(|door| &door.request);
+                (policy.has_pool() || options.headers.plain_backends) && changes.any(HeaderChange::writes)
+            }),
             policies,
             options,
         }

@@ -63,6 +63,10 @@ impl HeaderChange {
         matches!(self, Self::Set(..) | Self::Add(..))
     }
 
+    pub(super) fn writes_fixed_text(&self) -> bool {
+        matches!(self, Self::Set(_, template) | Self::Add(_, template) if template.is_fixed())
+    }
+
     pub(super) fn apply(&self, headers: &mut HeaderMap, variables: &Variables) {
         if self.is_guard() {
             headers.remove(self.name());

@@ -86,35 +86,8 @@ pub(super) fn applying_rules<'a>(
     Ok(trial.applied)
 }
 
-/// Whether every server reads a request as one of its route. Only then may it get the header values of that route, which
-/// can be credentials.
-pub(super) fn keeps_its_route(
-    access: &AccessControl,
-    applicant: &Applicant<'_>,
-    own: usize,
-) -> Result<bool, Reason> {
-    let Applicant { head, sender, .. } = *applicant;
-    if is_preflight(head) && !access.is_certain(own, head) {
-        return Ok(false);
-    }
-    let sent = head.uri.path();
-    if (paths::is_plain(sent) && paths::is_encoded(sent)) || !access.has_plain_servers(own) {
-        return Ok(true);
-    }
-    let template = access.options.routes[own].matching.path.as_ref();
-    for read in client_readings(access, applicant).filter(|read| !read.is_loose && read.path != sent) {
-        let uri = &paths::with_path(head.uri, &read.path)?;
-        let taken = matching::first_match(access.routes(), RoutingHead { uri, ..head }, sender.port);
-        let has_earlier_route = taken.is_ok_and(|(route, _)| route < own && !access.has_answer(route));
-        if has_earlier_route || template.is_some_and(|it| !read.stays_within(it, sent)) {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
 /// The readings of the client's path.
-fn client_readings<'r>(
+pub(super) fn client_readings<'r>(
     access: &AccessControl,
     applicant: &Applicant<'r>,
 ) -> impl Iterator<Item = ReadPath> + 'r {

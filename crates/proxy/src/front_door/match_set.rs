@@ -56,24 +56,24 @@ impl<'m> MatchSet<'m> {
 
     /// Whether an earlier route is an exception to this guard of the route `own`. Each path of a list counts by itself.
     pub(super) fn is_opened_by(&self, earlier: &Self, own: &Self) -> bool {
-        self.covers_conditions(earlier)
-            && (self.matching.path.is_none() || self.paths.covers_where_it_meets(&earlier.paths))
-            && !earlier.covers(own)
+        let has_part =
+            || self.covers_conditions(earlier) && self.paths.has_part_of(&earlier.paths, &own.paths);
+        (self.covers(earlier) || has_part()) && !earlier.covers(own)
     }
 
-    /// Whether this set has all hosts, methods and ports of `other`.
-    pub(super) fn covers_listeners_and_methods(&self, other: &Self) -> bool {
-        let covers_host = match (&self.matching.host, &other.matching.host) {
-            (Some(wide), Some(narrow)) => wide.covers(narrow),
-            (wide, _) => wide.is_none(),
-        };
-        covers_host
-            && list_covers(&self.methods, &other.methods)
+    /// Whether this set has all methods and ports of `other`.
+    pub(super) fn covers_methods_and_ports(&self, other: &Self) -> bool {
+        list_covers(&self.methods, &other.methods)
             && list_covers(&self.conditions.ports, &other.conditions.ports)
     }
 
     fn covers_conditions(&self, narrow: &Self) -> bool {
-        self.covers_listeners_and_methods(narrow)
+        let covers_host = match (&self.matching.host, &narrow.matching.host) {
+            (Some(wide), Some(narrow)) => wide.covers(narrow),
+            (wide, _) => wide.is_none(),
+        };
+        covers_host
+            && self.covers_methods_and_ports(narrow)
             && self.conditions.headers.iter().all(|own| follows(own, &narrow.conditions.headers))
             && self.conditions.query.iter().all(|own| follows(own, &narrow.conditions.query))
     }

@@ -7,6 +7,7 @@ mod access;
 mod cors;
 mod fit;
 mod guard_flaws;
+mod header_values;
 mod headers;
 mod judge;
 mod match_set;

@@ -104,6 +104,11 @@ impl HeaderTemplate {
         self.0.contains(&Piece::Certificate)
     }
 
+    /// Whether the value has no variable.
+    pub(super) fn is_fixed(&self) -> bool {
+        self.0.iter().all(|piece| matches!(piece, Piece::Text(_)))
+    }
+
     /// `None` if a variable has no value, or the result cannot be the value of a header.
     pub(super) fn fill(&self, variables: &Variables) -> Option<HeaderValue> {
         let (mut value, target) = (Vec::new(), variables.target());

@@ -12,7 +12,8 @@ use ringway_http::tls::ClientCertificate;
 use ringway_route::Reason;
 
 use super::access::{AccessControl, Applicant, ClientAddress, Refusal};
-use super::cors::CorsRequest;
+use super::cors::{CorsRequest, is_preflight};
+use super::header_values::disputed_header;
 use super::headers::{self, HeaderChange};
 use super::judge::{self, AppliedRule, HeaderPrecedence};
 use super::rate_limit::{self, Quota};
@@ -198,6 +199,32 @@ fn check_client(
     Err(Refusal::of_client(Reason::CertificateRequired, &place, path, Some(applied.rule.source)))
 }
 
+/// `HEAD` also gets the values of the route that it has as `GET`.
+fn refuse_disputed_values(
+    access: &AccessControl,
+    applicant: &Applicant<'_>,
+    own: usize,
+    guards: &[Guards<'_>],
+) -> Result<(), Refusal> {
+    let as_get = RoutingHead { method: &http::Method::GET, ..applicant.head };
+    let of_get =
+        guards.iter().filter_map(|it| it.applied).filter(|it| it.precedence == HeaderPrecedence::Rule);
+    let writers = of_get.filter_map(|applied| Some((applied.rule.route()?, as_get)));
+    for writer in writers.chain([(own, applicant.head)]) {
+        if let Some(name) = disputed_header(access, applicant, writer)? {
+            return Err(disagreement(name));
+        }
+    }
+    Ok(())
+}
+
+fn disagreement(name: &HeaderName) -> Refusal {
+    let cause = format!(
+        "servers read this path in two ways, whose routes set `{name}` differently; send the plain path"
+    );
+    Refusal::public(Reason::MalformedRequest, cause)
+}
+
 /// Where a rule is written and the path that it applies to, or the route and the path of the request itself.
 fn place_of<'a>(
     access: &AccessControl,
@@ -288,7 +315,8 @@ impl Visit {
         }
         if let Some(route) = applicant.route {
             self.guard_headers(access, route, guards)?;
-            self.withhold_values(access, applicant, route)?;
+            refuse_disputed_values(access, applicant, route, guards)?;
+            self.withhold_from_preflight(access, applicant.head, route);
         }
         Ok(Decision::Forward)
     }
@@ -384,10 +412,7 @@ impl Visit {
                         if applied.precedence == HeaderPrecedence::Neither
                             && decoded(&known) != decoded(&values) =>
                     {
-                        let cause = format!(
-                            "servers read this path in two ways, whose routes set `{name}` differently; send the plain path"
-                        );
-                        return Err(Refusal::public(Reason::MalformedRequest, cause));
+                        return Err(disagreement(name));
                     }
                     // The client's values go, also if the own route only adds to the header.
                     (_, values) => {
@@ -400,25 +425,19 @@ impl Visit {
         Ok(())
     }
 
-    /// Keeps the values that a route writes from a request that some server reads as one of another route.
-    fn withhold_values(
-        &mut self,
-        access: &AccessControl,
-        applicant: &Applicant<'_>,
-        own: usize,
-    ) -> Result<(), Reason> {
-        let changes = access.policies[own].front_door.iter().flat_map(|door| &door.request);
-        let mut written =
-            changes.filter(|it| it.writes() && it.name() != header::HOST).map(HeaderChange::name).peekable();
-        if written.peek().is_none() || judge::keeps_its_route(access, applicant, own)? {
-            return Ok(());
+    /// A preflight can take a route by only naming its secret header. It gets none of that route's fixed values, which may
+    /// be credentials.
+    fn withhold_from_preflight(&mut self, access: &AccessControl, head: RoutingHead<'_>, own: usize) {
+        if !is_preflight(head) || access.is_certain(own, head) {
+            return;
         }
-        for name in written {
-            self.guarded_headers.retain(|(known, _)| known != name);
+        let changes = access.policies[own].front_door.iter().flat_map(|door| &door.request);
+        for name in
+            changes.filter(|it| it.writes_fixed_text() && it.name() != header::HOST).map(HeaderChange::name)
+        {
             self.guarded_headers.push((name.clone(), Vec::new()));
             self.overruled_headers.push(name.clone());
         }
-        Ok(())
     }
 
     /// The values that these changes give a header in a reading. `None` if they leave it alone.

@@ -38,9 +38,13 @@ impl PathSet {
         other.entries.iter().all(|narrow| self.entries.iter().any(|wide| wide.covers(narrow)))
     }
 
-    /// Whether some entries of `other` lie within this set, and the others have no path of it.
-    pub(crate) fn covers_where_it_meets(&self, other: &Self) -> bool {
-        let is_within = |narrow: &PathEntry| self.entries.iter().any(|wide| wide.covers(narrow));
+    /// Whether some entries of `other` lie within this set, and the others have no path of it. Those within must not take a
+    /// whole entry of `written`.
+    pub(crate) fn has_part_of(&self, other: &Self, written: &Self) -> bool {
+        let is_within = |narrow: &PathEntry| {
+            self.entries.iter().any(|wide| wide.covers(narrow))
+                && !written.entries.iter().any(|it| narrow.covers(it))
+        };
         other.entries.iter().any(is_within)
             && other.entries.iter().all(|it| is_within(it) || it.common_path(self) == PathSearch::Missing)
     }
