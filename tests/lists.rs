@@ -373,7 +373,7 @@ fn server_that_is_also_listed_with_its_mapped_ipv6_address_is_refused() {
     let file = dir.path().join("proxy.yaml");
     std::fs::write(&file, text).expect("a file");
     let output = crate::support::run(&["check", file.to_str().expect("UTF-8")]);
-    let printed = String::from_utf8_lossy(&output.stderr);
+    let printed = String::from_utf8_lossy(&output.stdout);
     assert_eq!(output.status.code(), Some(2));
     assert!(printed.contains("`b` has the address of `a`"), "{printed}");
 }
