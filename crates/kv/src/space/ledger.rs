@@ -105,6 +105,11 @@ impl SpaceLedger {
         self.sample
     }
 
+    #[cfg(test)]
+    pub(crate) fn fragment_bytes(&self) -> u64 {
+        self.fragment_bytes
+    }
+
     /// Space in the database file that further values can use, at least.
     pub(crate) fn reusable_bytes(&self) -> u64 {
         self.free_page_bytes().saturating_sub(self.fragment_bytes)

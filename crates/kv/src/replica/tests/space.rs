@@ -10,7 +10,9 @@ const BALLAST_BYTES: u64 = 1 << 20;
 const PARTITIONS: u32 = 4;
 /// Bytes of values between two flushes.
 const STEP_BYTES: usize = 256 << 10;
-const VALUE_SIZES: [usize; 4] = [1_500, 6_000, 60_000, 100_000];
+/// Such a value needs a long run of free pages.
+const LARGE_VALUE_BYTES: usize = 60_000;
+const VALUE_SIZES: [usize; 4] = [1_500, 6_000, LARGE_VALUE_BYTES, 100_000];
 
 /// A store, and the values that it should have.
 pub(super) struct SmallDisk {
@@ -122,6 +124,11 @@ impl SmallDisk {
         DISK_BYTES - BALLAST_BYTES - used_bytes
     }
 
+    /// The free pages that the engine has passed over for values of this size. Small values fit every free page.
+    fn unusable_bytes(&self, size: usize) -> u64 {
+        if size < LARGE_VALUE_BYTES { 0 } else { self.store.shared.disk.meter.ledger().fragment_bytes() }
+    }
+
     pub(super) fn value_bytes(&self) -> u64 {
         self.keys.iter().map(|(_, size)| *size as u64).sum()
     }
@@ -177,7 +184,7 @@ async fn free_and_fill(seed: u64) {
         }
         disk.wait_for_room(&context).await;
         disk.fill(size).await;
-        let left = disk.true_space();
+        let left = disk.true_space().saturating_sub(disk.unusable_bytes(size));
         let ledger = format!("{:?}", disk.store.shared.disk.meter.ledger());
         assert!(left < DISK_BYTES / 5, "{context}, and values are refused with {left} left: {ledger}");
         assert!(disk.store.shared.disk.has_ballast(), "{context}, but the engine has used the ballast");
