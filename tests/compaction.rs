@@ -1,4 +1,4 @@
-//! Disk space of storage nodes: the warning before a disk is full, and `ringway kv compact`.
+//! Disk space of storage nodes: the warning before a disk is full, compactions by the nodes themselves, and `ringway kv compact`.
 
 #![expect(clippy::unwrap_used, reason = "a panic names the line that failed")]
 
@@ -78,6 +78,35 @@ fn database_takes_at_most_three_times_its_live_data_after_a_compaction() {
         println!("values of {value_bytes} bytes: the database takes {multiple:.2} times the live data");
         assert!(multiple <= 3.0);
     }
+}
+
+#[test]
+fn nodes_with_full_disks_compact_by_themselves_and_serve_reads_meanwhile() {
+    const VALUE_BYTES: usize = 200_000;
+    let mut cluster = Cluster::claimed(3);
+    let url = cluster.proxy.url.clone();
+    let all: Vec<_> = (0..100).collect();
+    for_each_key(&url, &all, |client, url| assert_eq!(client.put(url, &vec![7; VALUE_BYTES]).status, 201));
+    for node in NODES {
+        cluster.node(node).process.stop();
+        let file = cluster.dir.path().join(format!("{node}.yaml"));
+        let settings = fs::read_to_string(&file).unwrap() + "store: { free_bytes_min: 1048576GiB }\n";
+        fs::write(&file, settings).unwrap();
+        cluster.restart(node);
+    }
+    for_each_key(&url, &all[10..], |client, url| {
+        eventually("a delete", || {
+            matches!(client.send("DELETE", url, &[], b"").status, 204 | 404).then_some(())
+        });
+    });
+    let client = Client::new();
+    eventually("the compaction of all nodes", || {
+        for number in &all[..10] {
+            assert_eq!(client.get(&format!("{url}/kv/old-{number}")).body.len(), VALUE_BYTES);
+        }
+        let bytes = |dir: &Path| fs::metadata(dir.join("kv.redb")).unwrap().blocks() as usize * 512;
+        cluster.nodes.iter().all(|node| bytes(&node.data_dir) < 50 * VALUE_BYTES).then_some(())
+    });
 }
 
 #[test]

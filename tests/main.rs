@@ -32,6 +32,7 @@ mod idle;
 mod key_moves;
 mod keys;
 mod kubernetes;
+mod large_store;
 mod late_requests;
 mod layers;
 mod library;

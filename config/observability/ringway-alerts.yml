@@ -158,7 +158,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full, or full"
-          next: Free space on it, compact the database, or start more nodes. `ringway status` says which step helps.
+          next: Free space on it, delete values, or start more nodes.
 
       - alert: RingwayBackendDown
         expr: ringway_backend_up == 0

@@ -88,7 +88,7 @@ spec:
             failureThreshold: 1
           # With more CPU time, also raise edge.workers in config/node.yaml.
           resources:
-            requests: { cpu: 500m, memory: 512Mi }
+            requests: { cpu: 500m, memory: 1Gi }
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

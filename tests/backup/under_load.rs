@@ -2,7 +2,7 @@
 
 #![expect(clippy::print_stdout, reason = "the figures are the result of the run")]
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 use std::process::Stdio;
@@ -10,7 +10,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::support::{Client, Cluster, Finally, eventually, finish_with, ringway, run_ok, timed};
+use crate::support::{
+    Client, Cluster, Finally, eventually, finish_with, peak_memory_kib, ringway, run_ok, timed,
+};
 
 /// The variable with the size of all values, in megabytes.
 const SIZE_VARIABLE: &str = "RINGWAY_BACKUP_MEGABYTES";
@@ -112,13 +114,6 @@ fn back_up_with_faults(cluster: &mut Cluster, path: &Path, bytes: u64) {
     let (early, last) = (memory[0], memory[memory.len() - 1]);
     println!("backed up in {took:.1?}; peak memory: {early} KiB after a tenth, {last} KiB at the end");
     assert!(last <= MEMORY_KIB_MAX, "the backup took {last} KiB");
-}
-
-/// `None` if the process has ended.
-fn peak_memory_kib(process: u32) -> Option<u64> {
-    let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
-    line.trim().strip_suffix(" kB")?.parse().ok()
 }
 
 /// Runs `action` for the keys below `count`, with several clients.

@@ -537,3 +537,10 @@ pub fn encode(key: &str) -> String {
         })
         .collect()
 }
+
+/// `None` if the process has ended.
+pub fn peak_memory_kib(process: u32) -> Option<u64> {
+    let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
+    line.trim().strip_suffix(" kB")?.parse().ok()
+}

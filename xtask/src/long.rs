@@ -92,6 +92,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "full-disk" => full_disk(),
         "failing-disk" => failing_disk(),
         "compaction" => compaction(),
+        "large-store" => large_store(),
         "write-costs" => write_costs::run(None),
         "resources" => resources(),
         "chaos" => chaos(&["chaos::", "--include-ignored", "--skip", "chaos::cuts::"]),
@@ -211,6 +212,7 @@ fn unknown(problem: &str) -> Result<()> {
          overload [WORKLOAD]  a storage cluster under an audit, and a limited proxy beside its peers, in overload; needs root\n  \
          failover [PROGRAM]  a crash among nodes with 0.1 to 0.5 of a core each, and what a node needs; needs root\n  \
          compaction   fills, deletes and moves on small disks, by {SPACE_SEEDS} seeds; compacts 1 GB under load\n  \
+         large-store  memory and disk space of a node that returns to 1.5 million values; needs 12 GB of disk\n  \
          write-costs [PROGRAM]  CPU time and disk bytes of a write, beside etcd; needs 30 GB of disk\n  \
          overload-seeds  {CLUSTERS} simulated clusters in overload\n  \
          little-cpu   {CLUSTERS} simulated recoveries of clusters with many partitions and little CPU time\n  \
@@ -237,6 +239,11 @@ fn unknown(problem: &str) -> Result<()> {
 
 /// The end-to-end tests.
 const ALL_PROCESSES: [&str; 3] = ["ringway", "--test", END_TO_END];
+
+fn large_store() -> Result<()> {
+    let filters = ["large_store::", "--ignored", "--nocapture"];
+    run_tests(RELEASE, &ALL_PROCESSES, &filters, &[("RINGWAY_CHAOS", "full")])
+}
 
 /// Frees and reuses the space of simulated disks, and compacts a cluster with the default number of partitions.
 fn compaction() -> Result<()> {

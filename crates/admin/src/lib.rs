@@ -124,6 +124,7 @@ pub struct Admin {
     listeners: Listeners,
     _watching: BackgroundTask,
     _probing: BackgroundTask,
+    _compacting: BackgroundTask,
 }
 
 /// The addresses for admin requests.
@@ -264,8 +265,16 @@ impl BoundAdmin {
         let draining = Arc::clone(&state.draining);
         let watching = BackgroundTask(tokio::spawn(overview::watch(Arc::clone(&state))));
         let probing = BackgroundTask(tokio::spawn(ready::keep_probing(Arc::clone(&state))));
+        let compacting = BackgroundTask(tokio::spawn(compaction::compact_when_due(Arc::clone(&state))));
         state_sender.send_replace(Some(state));
-        Ok(Admin { addresses, draining, listeners, _watching: watching, _probing: probing })
+        Ok(Admin {
+            addresses,
+            draining,
+            listeners,
+            _watching: watching,
+            _probing: probing,
+            _compacting: compacting,
+        })
     }
 }
 

@@ -10,17 +10,18 @@
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub(crate) use ringway_node::identity::BALLAST_FILE;
 use ringway_node::private::private_file;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use crate::engine::DATABASE_FILE;
-use crate::space::{DiskSample, DiskSpace, SpaceMeter};
+use crate::record::Totals;
+use crate::space::{DiskSpace, Footprint, SpaceFacts, live_bytes};
 
 /// Called with the reason when the engine cannot continue, possibly more than once. The hook should end the process.
 pub type FatalHook = Arc<dyn Fn(&str) + Send + Sync>;
@@ -45,7 +46,9 @@ pub(crate) struct Disk {
     has_ballast: AtomicBool,
     /// All bytes that this process has written to the database file.
     written_bytes: AtomicU64,
-    pub(crate) meter: SpaceMeter,
+    /// During a compaction, the free space below which writes to the database file fail. Otherwise 0.
+    compaction_floor_bytes: AtomicU64,
+    facts: Mutex<SpaceFacts>,
     on_fatal: FatalHook,
     #[cfg(test)]
     pub(crate) faults: Faults,
@@ -79,6 +82,8 @@ pub(crate) struct Faults {
     pub(crate) free_bytes: std::sync::Mutex<Option<u64>>,
     /// The size of a simulated disk that holds the database and the ballast.
     pub(crate) disk_bytes: std::sync::Mutex<Option<u64>>,
+    /// The simulated disk copies on write, and never frees the old blocks.
+    pub(crate) copies_on_write: AtomicBool,
 }
 
 #[cfg(test)]
@@ -95,6 +100,10 @@ impl SyncHook {
 /// Free space with which a disk without a ballast takes deletes, in bytes. Only deletes can end a fault that the store's own
 /// values have caused.
 const DELETE_BYTES_MIN: u64 = 1 << 20;
+/// A compaction checks the free space whenever it has written this many bytes.
+const COMPACTION_CHECK_BYTES: u64 = 256 << 10;
+/// A compaction that begins with less than half of the reserve may take one in this many parts of the free space.
+const COMPACTION_SHARE_PARTS: u64 = 16;
 
 impl std::fmt::Debug for Disk {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -113,57 +122,74 @@ impl Disk {
             ballast_bytes,
             has_ballast: AtomicBool::new(is_ballast_reserved(dir, ballast_bytes)),
             written_bytes: AtomicU64::new(0),
-            meter: SpaceMeter::new(free_bytes_min),
+            compaction_floor_bytes: AtomicU64::new(0),
+            facts: Mutex::new(SpaceFacts { free_bytes_min, ..SpaceFacts::default() }),
             on_fatal,
             #[cfg(test)]
             faults: Faults::default(),
         }
     }
 
-    /// Asks the file system for the free space and for the size of the database.
-    pub(crate) fn sample(&self) {
-        let sample = DiskSample {
-            free_bytes: self.measure_free(),
-            database_bytes: self.database_bytes(),
-            written_bytes: self.written_bytes.load(Ordering::Relaxed),
-        };
-        self.meter.ledger().observe(sample);
-    }
-
-    /// Which writes the disk can take, as of the last [`Self::sample`].
+    /// Measures the disk, and returns which writes it can take. Only the thread that writes may call this.
     ///
     /// Reserves the ballast again if there is space for it. Without a ballast no values are allowed: the engine would
-    /// have to be reopened after the next write that fails. As many free pages in the database file stand in for the
-    /// ballast, because only a compaction gives them back.
+    /// have to be reopened after the next write that fails.
     pub(crate) fn check_capacity(&self) -> DiskCapacity {
-        let free = self.free_bytes();
-        let reusable = self.meter.ledger().reusable_bytes();
-        if !self.has_ballast() {
-            let needed = self.free_bytes_min.saturating_add(self.ballast_bytes);
-            if free < needed {
-                return match reusable < needed {
-                    false => DiskCapacity::AllWrites,
-                    true if self.takes_deletes() => DiskCapacity::DeletesOnly,
-                    true => DiskCapacity::NoWrites,
-                };
-            }
+        if !self.has_ballast() && self.has_spare(self.ballast_bytes) {
             self.reserve_ballast();
         }
-        match self.has_ballast() {
-            false => DiskCapacity::NoWrites,
-            true if free < self.free_bytes_min && reusable < self.free_bytes_min => DiskCapacity::DeletesOnly,
-            true => DiskCapacity::AllWrites,
+        let free_bytes = self.measure_free();
+        let database_bytes = self.database_bytes();
+        let mut facts = self.facts();
+        facts.free_bytes = free_bytes;
+        facts.present.database_bytes = database_bytes;
+        facts.missing_ballast_bytes = if self.has_ballast() { 0 } else { self.ballast_bytes };
+        let is_full = facts.judge().is_full;
+        drop(facts);
+        if !is_full {
+            DiskCapacity::AllWrites
+        } else if self.takes_deletes() {
+            DiskCapacity::DeletesOnly
+        } else {
+            DiskCapacity::NoWrites
         }
     }
 
-    /// The space as of the last [`Self::sample`].
+    /// The space as of the last [`Self::check_capacity`].
     pub(crate) fn space(&self) -> DiskSpace {
-        self.meter.ledger().space()
+        self.facts().judge()
     }
 
-    /// Records a write to the database file.
-    pub(crate) fn count_written(&self, bytes: u64) {
-        self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
+    /// Records the store's keys and values.
+    pub(crate) fn set_totals(&self, totals: &Totals) {
+        self.facts().present.live_bytes = live_bytes(totals);
+    }
+
+    /// Records the footprint after the last compaction.
+    pub(crate) fn set_compacted(&self, footprint: Footprint) {
+        self.facts().compacted = footprint;
+    }
+
+    /// Runs a compaction whose writes fail before they take the second half of the reserve. On a file system that copies on
+    /// write, even a free page of the file needs new space.
+    pub(crate) fn keeping_reserve<T>(&self, compaction: impl FnOnce() -> T) -> T {
+        let free_bytes = self.measure_free();
+        let floor_bytes = (free_bytes - free_bytes / COMPACTION_SHARE_PARTS).min(self.free_bytes_min / 2);
+        self.compaction_floor_bytes.store(floor_bytes, Ordering::Relaxed);
+        let outcome = catch_unwind(AssertUnwindSafe(compaction));
+        self.compaction_floor_bytes.store(0, Ordering::Relaxed);
+        outcome.unwrap_or_else(|panic| resume_unwind(panic))
+    }
+
+    /// Counts a write to the database file. Fails if a compaction has reached the floor of [`Self::keeping_reserve`].
+    pub(crate) fn admit_write(&self, bytes: u64) -> io::Result<()> {
+        let earlier_bytes = self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let is_check_due = earlier_bytes % COMPACTION_CHECK_BYTES + bytes >= COMPACTION_CHECK_BYTES;
+        let floor_bytes = self.compaction_floor_bytes.load(Ordering::Relaxed);
+        if is_check_due && floor_bytes > 0 && self.measure_free() < floor_bytes {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        Ok(())
     }
 
     /// Disk space that the database file occupies at this moment, in bytes.
@@ -172,9 +198,9 @@ impl Disk {
         found.map_or(0, |found| found.blocks().saturating_mul(BLOCK_BYTES))
     }
 
-    /// Free bytes of the file system, as of the last [`Self::sample`].
-    pub(crate) fn free_bytes(&self) -> u64 {
-        self.meter.ledger().sample().free_bytes
+    /// Free bytes of the file system, as of the last [`Self::check_capacity`].
+    fn free_bytes(&self) -> u64 {
+        self.facts().free_bytes
     }
 
     /// The data directory.
@@ -187,7 +213,7 @@ impl Disk {
         self.measure_free() >= self.free_bytes_min.saturating_add(bytes)
     }
 
-    /// Whether deletes and the garbage collection may write, as of the last [`Self::sample`].
+    /// Whether deletes and the garbage collection may write, as of the last [`Self::check_capacity`].
     pub(crate) fn takes_deletes(&self) -> bool {
         // The write that released the ballast has used a part of it.
         self.has_ballast() || self.free_bytes() >= DELETE_BYTES_MIN.min(self.ballast_bytes / 2)
@@ -225,6 +251,10 @@ impl Disk {
         #[cfg(not(test))]
         let synced = file.sync_data();
         synced.inspect_err(|error| self.fatal(&format!("fsync failed: {error}")))
+    }
+
+    fn facts(&self) -> MutexGuard<'_, SpaceFacts> {
+        self.facts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn measure_free(&self) -> u64 {
@@ -304,23 +334,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn store_without_a_ballast_takes_writes_if_its_file_has_enough_free_pages() {
+    fn store_without_a_ballast_takes_values_only_after_it_has_reserved_one() {
         let dir = tempfile::tempdir().unwrap();
-        std::fs::write(dir.path().join(DATABASE_FILE), vec![1; 8_000_000]).unwrap();
         let disk = Disk::new(dir.path(), 2_000_000, 1_000_000, Arc::new(|_: &str| {}));
-        let capacity_with = |free_bytes, used_bytes| {
+        let capacity_with = |free_bytes| {
             *disk.faults.free_bytes.lock().unwrap() = Some(free_bytes);
-            disk.sample();
-            disk.meter.assume_used_bytes(used_bytes);
             disk.check_capacity()
         };
-        assert_eq!(capacity_with(400_000, 5_500_000), DiskCapacity::NoWrites);
-        assert_eq!(capacity_with(400_000, 4_500_000), DiskCapacity::AllWrites);
+        assert_eq!(capacity_with(400_000), DiskCapacity::NoWrites);
         assert_eq!(
-            capacity_with(980_000, 7_000_000),
+            capacity_with(2_900_000),
             DiskCapacity::DeletesOnly,
             "the released ballast is for deletes"
         );
+        assert_eq!(capacity_with(3_000_000), DiskCapacity::AllWrites);
+        assert!(disk.has_ballast());
     }
 
     /// A logger whose output is gone.

@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use redb::{BackendError, StorageBackend};
 use ringway_node::private::private_file;
-use rustix::fs::{Advice, fadvise};
+use rustix::fs::{Advice, IFlags, fadvise, ioctl_getflags, ioctl_setflags};
 
 use crate::disk::Disk;
 use crate::engine::OpenReason;
@@ -46,12 +46,42 @@ pub(crate) fn drop_from_page_cache(file: &File) {
     }
 }
 
+/// Turns copy-on-write off for an empty file on btrfs, where overwriting a page would otherwise need new disk space.
+pub(crate) fn overwrite_in_place(file: &File) {
+    // Other file systems refuse the flag, and btrfs ignores it for a file with data.
+    let _ = ioctl_getflags(file).and_then(|flags| ioctl_setflags(file, flags | IFlags::NOCOW));
+}
+
+/// Extends a closed database file by a hole, so that the engine fills the file from the front.
+///
+/// The engine takes the smallest free block first. Unless the number of pages is a power of two, small blocks lie at
+/// the file's end, behind a hole. A compaction would need disk space to move their pages into that hole.
+pub(crate) fn align_length(path: &Path, disk: &Disk) {
+    let extend = || {
+        let file = OpenOptions::new().write(true).open(path)?;
+        let page_bytes = file.metadata()?.len().saturating_sub(ENGINE_HEADER_BYTES);
+        if page_bytes >= ENGINE_REGION_BYTES {
+            return Ok(());
+        }
+        file.set_len(ENGINE_HEADER_BYTES + page_bytes.next_power_of_two())?;
+        // The engine records the length when it opens the file.
+        disk.sync_data(&file)
+    };
+    if let Err(error) = extend() {
+        tracing::debug!(%error, "the database file keeps its length");
+    }
+}
+
 /// Whether an IO error means that there is no space, and not that the disk or the file is broken.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)
 }
 
+/// The bytes of the database file before its first page.
+const ENGINE_HEADER_BYTES: u64 = 4 << 10;
+/// The engine doubles its file up to this size, and then adds whole regions of this size.
+const ENGINE_REGION_BYTES: u64 = 4 << 30;
 /// Least size of a write that [`DiskFile::start_writeback`] considers, in bytes.
 const EARLY_WRITE_BYTES_MIN: u64 = 32 << 10;
 /// Number of written bytes after which the disk gets them.
@@ -77,6 +107,7 @@ impl DiskFile {
             OpenReason::Start => open_uncached(path, &options)?,
             OpenReason::Again => options.open(path)?,
         };
+        overwrite_in_place(&file);
         Ok(Self { file, disk, unwritten: Mutex::default() })
     }
 
@@ -128,6 +159,11 @@ impl DiskFile {
             {
                 return Err(io::ErrorKind::StorageFull.into());
             }
+            if faults.copies_on_write.load(Ordering::Relaxed)
+                && let Some(disk_bytes) = &mut *faults.disk_bytes.lock().unwrap()
+            {
+                *disk_bytes = disk_bytes.saturating_sub(data.len() as u64);
+            }
         }
         self.file.write_all_at(data, offset)
     }
@@ -165,7 +201,7 @@ impl StorageBackend for DiskFile {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        self.disk.count_written(data.len() as u64);
+        self.disk.admit_write(data.len() as u64)?;
         self.with_ballast(|| self.write_at(offset, data))?;
         self.start_writeback(offset, data.len() as u64);
         Ok(())

@@ -14,8 +14,9 @@ use redb::{
 use ringway_topology::StoreId;
 use thiserror::Error;
 
-use crate::disk::{Disk, DiskCapacity};
-use crate::disk_file::{DiskFile, is_full};
+use crate::compaction::read_footprint;
+use crate::disk::Disk;
+use crate::disk_file::{DiskFile, align_length, is_full};
 use crate::record::{FORMAT, FORMAT_WITH_LOG, Totals};
 use crate::replica::{ACCEPTORS, META_WAL, open_if_exists};
 
@@ -30,7 +31,7 @@ pub(crate) const HEADS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new
 pub(crate) const CHUNKS: TableDefinition<'_, (u64, u32), &[u8]> = TableDefinition::new("chunks");
 /// Chunk ids that no head refers to: uploads in progress, and garbage of overwritten and deleted values.
 pub(crate) const DOOMED: TableDefinition<'_, u64, ()> = TableDefinition::new("doomed");
-/// Format, store id, totals. In claimed ownership also the highest ballot round and the checkpoint of the log.
+/// Format, store id, totals. The size after the last compaction. In claimed ownership also the highest ballot round and the checkpoint of the log.
 pub(crate) const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 
 pub(crate) const META_FORMAT: &str = "format";
@@ -205,6 +206,9 @@ impl Engine {
         let engine = Self { path, cache_bytes, disk, ownership, database, reopen_count };
         let totals = engine.read_or_create_meta(store)?;
         write_marker(dir)?;
+        engine.disk.set_compacted(engine.read_at_start(read_footprint)?.unwrap_or_default());
+        // Only a file that has opened may be extended: the new length would hide that a file was cut short.
+        engine.close_and_open(&mut engine.database.write().unwrap_or_else(PoisonError::into_inner))?;
         Ok((engine, totals))
     }
 
@@ -221,33 +225,6 @@ impl Engine {
 
     pub(crate) fn disk(&self) -> &Arc<Disk> {
         &self.disk
-    }
-
-    /// Measures the disk, and returns which writes it can take. Only the thread that writes may call this.
-    pub(crate) fn check_disk(&self) -> DiskCapacity {
-        self.disk.sample();
-        // The result of an earlier snapshot may call for a new one.
-        self.disk.meter.await_measurement_if_low();
-        if self.disk.meter.is_measurement_due()
-            && let Ok((_, snapshot)) = self.snapshot()
-        {
-            self.disk.meter.begin_measurement(snapshot);
-            self.disk.meter.await_measurement_if_low();
-        }
-        self.disk.check_capacity()
-    }
-
-    /// Trims the end of the file if that is [due](crate::space::SpaceLedger::is_trim_due). Returns whether the database
-    /// was reopened for that.
-    pub(crate) fn trim_if_due(&self) -> Result<bool, String> {
-        if !self.disk.meter.ledger().is_trim_due() {
-            return Ok(false);
-        }
-        tracing::debug!("the database is reopened, so that values use its free pages first");
-        self.reopen()?;
-        self.disk.sample();
-        self.disk.meter.ledger().record_trim();
-        Ok(true)
     }
 
     /// Refuses a database that holds data of the other kind of ownership.
@@ -357,14 +334,21 @@ impl Engine {
     }
 
     fn reopen_in<'slot>(&self, slot: &'slot mut Option<Database>) -> Result<&'slot mut Database, String> {
-        if let Some(old) = slot.take() {
-            // After a failure, closing fails too. Opening then repairs the file.
-            let _ = close_database(old);
-        }
-        let database = open_database(&self.path, self.cache_bytes, &self.disk, OpenReason::Again)
-            .map_err(|error| error.to_string())?;
+        let database = self.close_and_open(slot).map_err(|error| error.to_string())?;
         self.reopen_count.fetch_add(1, Ordering::AcqRel);
-        Ok(slot.insert(database))
+        Ok(database)
+    }
+
+    fn close_and_open<'slot>(
+        &self,
+        slot: &'slot mut Option<Database>,
+    ) -> Result<&'slot mut Database, OpenError> {
+        // After a failure, closing fails too. Opening then repairs the file.
+        let is_closed_cleanly = slot.take().is_some_and(|old| close_database(old).is_ok());
+        if is_closed_cleanly {
+            align_length(&self.path, &self.disk);
+        }
+        Ok(slot.insert(open_database(&self.path, self.cache_bytes, &self.disk, OpenReason::Again)?))
     }
 
     /// Closes the database. Readers get [`EngineError::Closed`] after that.

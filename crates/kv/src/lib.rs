@@ -49,7 +49,7 @@
 //! | `node` | starts a node on either store |
 //! | `engine` | the database file: opening, checking and reopening it |
 //! | `disk`, `disk_file` | free disk space, the ballast, fsync; reads and writes of the database file |
-//! | `space`, `compaction` | measure the reusable space of the database file, and give it back to the disk |
+//! | `space`, `compaction` | the rule for disk space; gives unused space back to the disk |
 //! | `record` | the encoding of the tables |
 //! | `pins` | chunks that garbage collection must keep |
 //! | `snapshot`, `dump` | consistent reads, and the dump of a store |

@@ -65,16 +65,16 @@ impl StoreMetrics {
             free_bytes: gauge("ringway_store_free_bytes", "Free bytes of the store's file system.")?,
             low: gauge(
                 "ringway_store_space_low",
-                "1 while the disk has room for less than a quarter of the data.",
+                "1 while the disk has room for less than a quarter of the database.",
             )?,
             spare_bytes: gauge(
                 "ringway_store_spare_bytes",
-                "Space for further values, on the disk and inside the database file.",
+                "Space for further values: the free bytes without the reserve.",
             )?,
             database_bytes: gauge("ringway_store_database_bytes", "Disk space of the database file.")?,
             unused_bytes: gauge(
                 "ringway_store_unused_bytes",
-                "The part of the database file that held no data at the last measurement.",
+                "The part of the database file that a compaction may return.",
             )?,
             swept_chunks: counter(
                 "ringway_store_swept_chunks_total",
@@ -128,7 +128,7 @@ impl StoreMetrics {
         self.free_bytes.set(gauge(free_bytes));
         self.spare_bytes.set(gauge(spare_bytes));
         self.database_bytes.set(gauge(space.database_bytes));
-        self.unused_bytes.set(gauge(space.unused_bytes.unwrap_or(0)));
+        self.unused_bytes.set(gauge(space.unused_bytes));
     }
 
     #[cfg(test)]

@@ -4,7 +4,8 @@
 //! lasted as long as a backup over a slow network, the file would grow with every write during that time.
 //!
 //! For [`SNAPSHOT_AGE_MAX`], a task stays one block ahead of the reader. After that, it puts the rest of the snapshot
-//! into a temporary file, and drops the snapshot. If the disk has no space for that, the snapshot stays.
+//! into a temporary file, and drops the snapshot. If the disk has no space for that, the snapshot stays while it costs
+//! little: see [`WAITING_GROWTH_BYTES_MAX`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +13,9 @@ use std::time::Duration;
 use redb::ReadTransaction;
 use ringway_node::StoreError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::disk::Disk;
 use crate::engine::{Engine, EngineError};
 use crate::snapshot::Snapshot;
 use crate::spool::{Spool, SpooledBlock};
@@ -24,6 +26,15 @@ const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(1);
 /// In tests, snapshots are old only if the test says so. The results then do not depend on the duration of the test.
 #[cfg(test)]
 const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(1 << 30);
+
+/// An old snapshot that waits for its reader fails once the database file has grown by this many bytes. A full disk takes
+/// only deletes, so its partitions can still move away.
+#[cfg(not(test))]
+const WAITING_GROWTH_BYTES_MAX: u64 = 8 << 20;
+#[cfg(test)]
+const WAITING_GROWTH_BYTES_MAX: u64 = 1 << 20;
+/// How often such a snapshot checks the file.
+const GROWTH_CHECK_PERIOD: Duration = Duration::from_millis(100);
 
 /// Reads the content of a snapshot in blocks.
 pub(crate) trait SnapshotReader: Send + 'static {
@@ -85,7 +96,7 @@ impl<R: SnapshotReader> ReadAhead<R> {
         let is_old = engine.disk().faults.snapshots_are_old.load(std::sync::atomic::Ordering::Relaxed);
         #[cfg(test)]
         let deadline = if is_old { Instant::now() } else { deadline };
-        let spool = Spool::new(Arc::clone(engine.disk()));
+        let disk = Arc::clone(engine.disk());
         let (snapshot, (reader, first)) = Snapshot::take_and_read(engine, move |txn| {
             let first = reader.read(txn, false)?;
             Ok((reader, first))
@@ -100,7 +111,7 @@ impl<R: SnapshotReader> ReadAhead<R> {
         }
         match has_more {
             true => {
-                let task = Task { snapshot, reader, spool, deadline, sender };
+                let task = Task { snapshot, reader, disk, deadline, sender };
                 tokio::spawn(async move {
                     task.run().await;
                     drop(guard);
@@ -140,14 +151,16 @@ impl<R: SnapshotReader> ReadAhead<R> {
 struct Task<R: SnapshotReader> {
     snapshot: Snapshot,
     reader: R,
-    spool: Spool,
+    disk: Arc<Disk>,
     deadline: Instant,
     sender: mpsc::UnboundedSender<Result<Item<R>, StoreError>>,
 }
 
 impl<R: SnapshotReader> Task<R> {
     async fn run(self) {
-        let Self { snapshot, mut reader, mut spool, deadline, sender } = self;
+        let Self { snapshot, mut reader, disk, deadline, sender } = self;
+        let mut spool = Spool::new(Arc::clone(&disk));
+        let mut database_bytes_max = None;
         let window = Arc::new(Semaphore::new(1));
         let end = loop {
             let is_old = Instant::now() >= deadline;
@@ -167,11 +180,18 @@ impl<R: SnapshotReader> Task<R> {
             };
             let item = match (block, spooled) {
                 (Ok(Some(_)), Some(spooled)) => Item::Spooled(spooled),
+                // The disk has no space for the block.
+                (Ok(Some(block)), None) if is_old => {
+                    let bytes_max = *database_bytes_max
+                        .get_or_insert_with(|| disk.database_bytes() + WAITING_GROWTH_BYTES_MAX);
+                    match wait_for_receiver(&window, &disk, bytes_max).await {
+                        Ok(permit) => Item::Waiting(block, permit),
+                        Err(error) => break Err(error),
+                    }
+                }
                 (Ok(Some(block)), None) => {
-                    // The permit is free once the receiver has taken the block before. An old snapshot comes here only
-                    // if the disk has no space.
-                    let permit = Arc::clone(&window).acquire_owned();
-                    let permit = if is_old { Ok(permit.await) } else { timeout_at(deadline, permit).await };
+                    // The permit is free once the receiver has taken the block before.
+                    let permit = timeout_at(deadline, Arc::clone(&window).acquire_owned()).await;
                     Item::Waiting(block, permit.ok().and_then(Result::ok))
                 }
                 (Ok(None), _) => break Ok(Item::Finished(reader)),
@@ -185,6 +205,20 @@ impl<R: SnapshotReader> Task<R> {
         // Without a receiver, the result is not needed.
         drop(sender.send(end));
     }
+}
+
+/// Waits until the receiver has taken the last block. Fails if the database file exceeds `database_bytes_max` first.
+async fn wait_for_receiver(
+    window: &Arc<Semaphore>,
+    disk: &Disk,
+    database_bytes_max: u64,
+) -> Result<Option<OwnedSemaphorePermit>, StoreError> {
+    while disk.database_bytes() <= database_bytes_max {
+        if let Ok(permit) = timeout(GROWTH_CHECK_PERIOD, Arc::clone(window).acquire_owned()).await {
+            return Ok(permit.ok());
+        }
+    }
+    Err(StoreError::DiskFull)
 }
 
 /// Reads a block from the temporary file on a blocking thread.

@@ -465,13 +465,14 @@ impl KvShared {
 
     /// Measures the free disk space and returns which writes the disk can take.
     pub(crate) fn check_disk(&self) -> DiskCapacity {
-        let capacity = self.engine.check_disk();
+        let capacity = self.disk.check_capacity();
         self.metrics.set_disk_capacity(capacity, self.disk.space());
         capacity
     }
 
     /// Updates statistics and metrics after a commit.
     pub(crate) fn publish(&self, totals: &Totals) {
+        self.disk.set_totals(totals);
         self.keys.store(totals.keys, Ordering::Relaxed);
         self.value_bytes.store(totals.value_bytes, Ordering::Relaxed);
         self.metrics.keys.set(i64::try_from(totals.keys).unwrap_or(i64::MAX));

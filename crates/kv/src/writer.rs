@@ -137,7 +137,6 @@ impl KvWriter {
             } else {
                 self.commit_group(group);
             }
-            self.trim_if_due();
             self.collect_garbage();
         }
         self.sync();
@@ -306,25 +305,11 @@ impl KvWriter {
     fn compact(&mut self) -> Result<Compacted, StoreError> {
         while self.sweep(&self.garbage()) {}
         self.sync();
-        let outcome = compact(&self.shared.engine);
+        let outcome = compact(&self.shared.engine, read_totals);
         self.shared.count_loss();
         self.reload();
+        self.shared.check_disk();
         outcome
-    }
-
-    /// Uploads in progress outlast the trim, because their chunks are synced before it.
-    fn trim_if_due(&mut self) {
-        if !self.shared.disk.meter.ledger().is_trim_due() {
-            return;
-        }
-        if let Err(error) = self.shared.engine.write(|txn| Ok(txn.commit()?)) {
-            self.recover(error);
-        }
-        match self.shared.engine.trim_if_due() {
-            Ok(false) => {}
-            Ok(true) => self.reload(),
-            Err(reason) => self.shared.disk.fatal(&format!("it cannot be reopened: {reason}")),
-        }
     }
 
     /// Reads totals and garbage again after a reopen, which loses the commits that were not synced.

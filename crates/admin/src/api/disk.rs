@@ -9,11 +9,11 @@ pub struct DiskView {
     pub free_bytes: u64,
     /// The disk space of the database file.
     pub database_bytes: u64,
-    /// The part of `database_bytes` that held no data at the last measurement; `None` before the first one.
+    /// The part of `database_bytes` that a compaction may return. A node of 0.4.0 may not know it.
     pub unused_bytes: Option<u64>,
-    /// The space for further values, on the disk and in the database file.
+    /// The space for further values: `free_bytes` without the reserve.
     pub spare_bytes: u64,
-    /// Whether the file system has room for less than a quarter of the data.
+    /// Whether the file system has room for less than a quarter of the database.
     pub low: bool,
     /// Whether the node compacts its database, or is about to.
     pub compacting: bool,

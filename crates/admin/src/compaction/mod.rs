@@ -1,4 +1,5 @@
-//! `POST /v1/compact`: compacts this node's database while the other owners serve its partitions.
+//! Compacts this node's database while the other owners serve its partitions: when the store says that a compaction is
+//! due, and for `POST /v1/compact`.
 //!
 //! The node takes the cluster's turn, hands its partitions over, compacts, and catches up. `obstacle` decides when each
 //! step may begin.
@@ -9,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use ringway_kv::DiskSpace;
 use ringway_member::clock::Clock;
 use ringway_node::{CompactionStage, OwnerHandle, StoreError};
 
@@ -23,6 +25,14 @@ const WAIT_MAX: Duration = Duration::from_secs(120);
 /// The least pause between two looks at the cluster. A random part of up to the same length follows, so that two nodes
 /// that have asked for the turn together do not meet again.
 const POLL_PAUSE: Duration = Duration::from_millis(250);
+/// How often the node checks its own store and partitions.
+const CHECK_PERIOD: Duration = Duration::from_millis(100);
+/// A forced compaction begins when no partition has left this node for so long.
+const HAND_OVER_STALL_MAX: Duration = Duration::from_secs(3);
+/// The least pause before a due compaction is tried again: after an obstacle, and after a failure.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// The pause after a failed compaction as a multiple of its duration.
+const FAILURE_PAUSE_FACTOR: u32 = 10;
 
 /// The disk of this node, for its report.
 pub(super) fn disk_view(sources: &AdminSources, node: &NodeSources) -> Option<DiskView> {
@@ -30,11 +40,50 @@ pub(super) fn disk_view(sources: &AdminSources, node: &NodeSources) -> Option<Di
     Some(DiskView {
         free_bytes: space.free_bytes,
         database_bytes: space.database_bytes,
-        unused_bytes: space.unused_bytes,
+        unused_bytes: Some(space.unused_bytes),
         spare_bytes: space.spare_bytes,
         low: space.is_low,
         compacting: sources.is_compacting.load(Ordering::SeqCst),
     })
+}
+
+/// Compacts the store whenever that is due.
+///
+/// A node with a full disk takes no writes anyway, so it waits only for the turn. Any other node waits until no request
+/// depends on it.
+pub(super) async fn compact_when_due(state: Arc<AdminState>) {
+    let sources = &state.sources;
+    let Some(node) = &sources.store else { return };
+    let mut next_look_at = Duration::ZERO;
+    loop {
+        tokio::time::sleep(CHECK_PERIOD).await;
+        let Some(space) = node.store.disk_space().filter(|space| space.is_compaction_due) else { continue };
+        let order = CompactionOrder { force: space.is_full };
+        if state.draining.load(Ordering::Relaxed) || (!order.force && Clock::now() < next_look_at) {
+            continue;
+        }
+        let (turn, obstacle) = ask_for_turn(sources).await;
+        let Some(turn) = turn.filter(|_| obstacle.is_none() || order.force) else {
+            tracing::debug!(?obstacle, "a compaction is due, and waits");
+            next_look_at = Clock::now() + RETRY_PAUSE;
+            pause().await;
+            continue;
+        };
+        let DiskSpace { free_bytes, unused_bytes, .. } = space;
+        tracing::info!(free_bytes, unused_bytes, "disk space is low, so this node compacts its database");
+        let began = Clock::now();
+        if let Err(refusal) = compact_in_turn(sources, node, order).await {
+            drop(turn);
+            tracing::warn!(why = refusal.detail, "the database was not compacted; the node will try again");
+            let took = Clock::now().saturating_sub(began);
+            let pause = RETRY_PAUSE.max(took * FAILURE_PAUSE_FACTOR);
+            next_look_at = Clock::now() + pause;
+            // A hand-over that has failed does not delay the compaction of a full disk.
+            if order.force {
+                tokio::time::sleep(pause).await;
+            }
+        }
+    }
 }
 
 /// Handles the request. The compaction runs to its end even if the client leaves.
@@ -53,7 +102,10 @@ pub(super) async fn compact(
     })?;
     tracing::info!(by, force = order.force, "an operator has ordered a compaction");
     let state = Arc::clone(state);
-    let task = tokio::spawn(async move { run(&state.sources, &node, order).await });
+    let task = tokio::spawn(async move {
+        let _turn = wait_for_turn(&state.sources, order).await?;
+        compact_in_turn(&state.sources, &node, order).await
+    });
     task.await.unwrap_or_else(|error| Err(failure(&StoreError::Failed(error.to_string()))))
 }
 
@@ -66,17 +118,14 @@ fn parse(body: &[u8]) -> Result<CompactionOrder, AdminRefusal> {
     })
 }
 
-async fn run(
+/// The caller has the turn.
+async fn compact_in_turn(
     sources: &AdminSources,
     node: &NodeSources,
     order: CompactionOrder,
 ) -> Result<CompactedView, AdminRefusal> {
-    let (_turn, obstacle) = take_turn(sources, order).await?;
     let Some(owner) = &node.owner else { return compact_store(node).await };
-    let stage = match obstacle {
-        Some(_) => CompactionStage::Blocking,
-        None => hand_over(sources, owner, order).await?,
-    };
+    let stage = hand_over(sources, owner, order).await?;
     owner.set_compaction(stage).await;
     let compacted = compact_store(node).await;
     owner.set_compaction(CompactionStage::Idle).await;
@@ -91,7 +140,7 @@ async fn run(
 struct Turn<'a>(&'a AtomicBool);
 
 impl<'a> Turn<'a> {
-    /// `None` if another request at this node has the claim.
+    /// `None` if another compaction of this node has the claim.
     fn claim(is_compacting: &'a AtomicBool) -> Option<Self> {
         let is_taken = is_compacting.swap(true, Ordering::SeqCst);
         if is_taken { None } else { Some(Self(is_compacting)) }
@@ -104,27 +153,33 @@ impl Drop for Turn<'_> {
     }
 }
 
-/// Waits until this node may begin. Also returns the obstacle that a forced order ignores.
+/// Returns the turn unless another compaction has it, and the first obstacle.
 ///
 /// A node shows its claim before it reads the claims of the others. So of two nodes, at least one sees the other.
-async fn take_turn(
-    sources: &AdminSources,
-    order: CompactionOrder,
-) -> Result<(Turn<'_>, Option<Obstacle>), AdminRefusal> {
+async fn ask_for_turn(sources: &AdminSources) -> (Option<Turn<'_>>, Option<Obstacle>) {
+    let Some(turn) = Turn::claim(&sources.is_compacting) else {
+        return (None, Some(Obstacle::Compacting(sources.id.clone())));
+    };
+    match look(sources, Step::HandOver).await {
+        obstacle @ Some(Obstacle::Compacting(_)) => (None, obstacle),
+        obstacle => (Some(turn), obstacle),
+    }
+}
+
+/// Waits until this node may begin an operator's compaction.
+async fn wait_for_turn(sources: &AdminSources, order: CompactionOrder) -> Result<Turn<'_>, AdminRefusal> {
     let mut deadline = Clock::now() + WAIT_MAX;
     loop {
-        let Some(turn) = Turn::claim(&sources.is_compacting) else {
-            return Err(refusal(&Obstacle::Compacting(sources.id.clone())));
-        };
-        let Some(obstacle) = look(sources, Step::HandOver).await else { return Ok((turn, None)) };
-        if let Obstacle::Compacting(_) = obstacle {
+        match ask_for_turn(sources).await {
             // A compaction takes as long as its data needs.
-            deadline = Clock::now() + WAIT_MAX;
-        } else if !obstacle.may_pass() || Clock::now() >= deadline {
-            return if order.force { Ok((turn, Some(obstacle))) } else { Err(refusal(&obstacle)) };
+            (None, _) => deadline = Clock::now() + WAIT_MAX,
+            (Some(turn), None) => return Ok(turn),
+            (Some(_), Some(obstacle)) if obstacle.may_pass() && Clock::now() < deadline => {
+                tracing::debug!(%obstacle, "the compaction waits");
+            }
+            (Some(turn), Some(_)) if order.force => return Ok(turn),
+            (Some(_), Some(obstacle)) => return Err(refusal(&obstacle)),
         }
-        drop(turn);
-        tracing::debug!(%obstacle, "the compaction waits");
         pause().await;
     }
 }
@@ -136,12 +191,28 @@ async fn hand_over(
     order: CompactionOrder,
 ) -> Result<CompactionStage, AdminRefusal> {
     owner.set_compaction(CompactionStage::HandingOver).await;
-    match wait_for(sources, Step::Compact).await {
-        Ok(()) => Ok(CompactionStage::Replaced),
-        Err(_) if order.force => Ok(CompactionStage::Blocking),
-        Err(obstacle) => {
-            owner.set_compaction(CompactionStage::Idle).await;
-            Err(refusal(&obstacle))
+    if order.force {
+        wait_for_successors(owner).await;
+        let obstacle = look(sources, Step::Compact).await;
+        return Ok(if obstacle.is_none() { CompactionStage::Replaced } else { CompactionStage::Blocking });
+    }
+    if let Err(obstacle) = wait_for(sources, Step::Compact).await {
+        owner.set_compaction(CompactionStage::Idle).await;
+        return Err(refusal(&obstacle));
+    }
+    Ok(CompactionStage::Replaced)
+}
+
+/// Waits until this node leads no partition, or until no other owner takes any more of them.
+async fn wait_for_successors(owner: &OwnerHandle) {
+    let mut led = owner.led().await;
+    let mut deadline = Clock::now() + HAND_OVER_STALL_MAX;
+    while led > 0 && Clock::now() < deadline {
+        tokio::time::sleep(CHECK_PERIOD).await;
+        let still_led = owner.led().await;
+        if still_led < led {
+            led = still_led;
+            deadline = Clock::now() + HAND_OVER_STALL_MAX;
         }
     }
 }

@@ -47,6 +47,16 @@ pub(super) enum Obstacle {
 
 /// The first obstacle to a step at the node `me`.
 pub(super) fn find_obstacle(step: Step, me: &str, map: &MapView, reports: &NodeReports) -> Option<Obstacle> {
+    // Forced compactions take turns, too, if another owner can serve the reads. After the first step this node has the
+    // turn, and any other claim is withdrawn in a moment.
+    let has_other_owners = map.claims.is_some() && map.cluster.replicas > 1;
+    let mut other_reports = reports.by_node.iter().filter(|(node, _)| *node != me);
+    if step == Step::HandOver
+        && has_other_owners
+        && let Some((node, _)) = other_reports.find(|(_, report)| is_compacting(report))
+    {
+        return Some(Obstacle::Compacting(node.clone()));
+    }
     let is_short_of_copies = map.service.as_ref().is_some_and(|service| service.short_of_copies > 0);
     if map.claims.is_none() || map.cluster.replicas < REPLICAS_MIN || is_short_of_copies {
         return Some(Obstacle::TooFewCopies);
@@ -58,13 +68,6 @@ pub(super) fn find_obstacle(step: Step, me: &str, map: &MapView, reports: &NodeR
     let owners = others().map(|node| node.id.as_str()).chain([me]);
     if let Some(node) = owners.into_iter().find(|node| !reports.by_node.contains_key(*node)) {
         return Some(Obstacle::NoReport(node.to_owned()));
-    }
-    // Later, this node has the turn, and any other claim is withdrawn in a moment.
-    if step == Step::HandOver
-        && let Some((node, _)) =
-            reports.by_node.iter().find(|(node, report)| *node != me && is_compacting(report))
-    {
-        return Some(Obstacle::Compacting(node.clone()));
     }
     // A node with a full disk lags until it is compacted.
     let lagging = reports.lagging_copies().into_keys().find(|node| *node != me || step == Step::End);
@@ -115,7 +118,7 @@ impl Obstacle {
                 "compact with --force at a quiet time; requests then wait, and may time out"
             }
             Self::Full(_) => {
-                "compact that node first; if several disks are full, add --force: requests then wait, and may time out"
+                "make space at that node first; with --force, writes wait instead, and may time out"
             }
             Self::Compacting(_) => "wait for the end of that compaction",
             Self::Unavailable { .. }

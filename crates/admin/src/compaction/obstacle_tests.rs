@@ -112,3 +112,15 @@ fn node_with_a_full_disk_may_compact_although_it_lags() {
         [Step::HandOver, Step::Compact, Step::End].map(|step| find_obstacle(step, "n1", &map, &reports));
     assert_eq!(obstacles, [None, None, Some(Obstacle::Lagging("n1".to_owned()))]);
 }
+
+#[test]
+fn claim_of_another_node_comes_before_the_obstacles_that_a_forced_compaction_ignores() {
+    for seed in 0..200 {
+        let (mut map, mut reports) = quiet_cluster();
+        let fault = add_fault(&mut Rng::new(seed), &mut map, &mut reports);
+        report(&mut reports, "n3").disk = Some(DiskView { compacting: true, ..DiskView::default() });
+        let waits =
+            find_obstacle(Step::HandOver, "n1", &map, &reports) == Some(Obstacle::Compacting("n3".into()));
+        assert_eq!(waits, map.claims.is_some() && map.cluster.replicas > 1, "seed {seed}: {fault}");
+    }
+}

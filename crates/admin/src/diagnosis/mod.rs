@@ -101,7 +101,6 @@ pub fn diagnose(facts: Facts<'_>) -> Diagnosis {
     }
     findings.sort_by_key(Finding::is_warning);
     if let Some(nodes) = &nodes {
-        disk_space::advise_compaction(&mut findings, nodes.reports, map);
         cpu_shortage::explain(&mut findings, nodes, map);
     }
     Diagnosis { findings, own }

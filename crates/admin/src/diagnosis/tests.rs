@@ -158,33 +158,6 @@ fn nearly_full_disk_is_a_warning_in_both_kinds_of_ownership() {
 }
 
 #[test]
-fn full_disks_with_much_unused_space_get_the_advice_to_compact() {
-    let remedies = |full_nodes: usize, unused_bytes: u64| {
-        let disk = DiskView {
-            low: true,
-            database_bytes: 1 << 30,
-            unused_bytes: Some(unused_bytes),
-            ..DiskView::default()
-        };
-        let mut map = MapView { nodes: ["n1", "n2", "n3"].map(node).into(), ..map() };
-        let mut reports = NodeReports::default();
-        for node in &mut map.nodes[..full_nodes] {
-            node.impaired = Some("disk_full".to_owned());
-            reports.by_node.insert(node.id.clone(), HereView { disk: Some(disk), ..HereView::default() });
-        }
-        let disks_full = if full_nodes > 1 { 4 } else { 0 };
-        map.service = Some(ServiceView { served: 4, disks_full, ..ServiceView::default() });
-        let findings = of_reports(&reports, &[], &map).into_iter().filter(|it| it.code == Code::DiskFull);
-        findings.map(|finding| finding.remedy.unwrap()).collect::<Vec<_>>()
-    };
-    assert!(remedies(1, 1 << 28)[0].starts_with("`ringway kv compact n1` returns 256.0 MiB"));
-    let of_all = remedies(3, 1 << 28);
-    assert!(of_all[0].starts_with("`ringway kv compact --force` returns"), "{of_all:?}");
-    assert!(of_all[1].starts_with("`ringway kv compact --force n1` returns"), "{of_all:?}");
-    assert!(remedies(3, 1 << 26).iter().all(|remedy| !remedy.contains("compact")));
-}
-
-#[test]
 fn node_with_a_data_disk_unknown_to_the_cluster_is_reported() {
     let map = MapView { nodes: ["n1", "n2", "n3", "n4"].map(node).into(), ..map() };
     let report = |store: &str| HereView { store: Some(store.to_owned()), ..HereView::default() };

@@ -242,6 +242,7 @@ impl<'a> GroupBuilder<'a> {
     fn install_copy(&mut self, partition: Partition, copy: PartitionState) {
         if let Some(old) = self.state(partition) {
             self.rows.set_stale(DataGeneration { partition, number: old.generation }, true);
+            self.rows.replaced_bytes += old.stats.bytes();
         }
         self.rows.set_stale(DataGeneration { partition, number: copy.generation }, false);
         self.payload.adopt(partition, &copy);

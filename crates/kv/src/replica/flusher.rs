@@ -23,9 +23,9 @@ use super::copy_rows::{CopyRow, write_copies};
 use super::flush::{AppliedEntries, mend_value, write_rows};
 use super::memory::{ChangedRows, MemtableLookup};
 use super::record::{DataGeneration, PartitionState, WalCheckpoint};
-use super::recover::read_stale;
+use super::recover::{read_committed, read_stale};
 use super::store::{BackpressureReason, ReplicaShared};
-use super::sweep::sweep_generation;
+use super::sweep::{GC_ROWS_MAX, sweep_generation};
 use super::writer::{ReplicaWriterCommand, now};
 use crate::compaction::{Compacted, compact};
 use crate::disk::DiskCapacity;
@@ -39,6 +39,8 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// More frequent runs would slow down the moves of partitions, and these moves cause the garbage. An idle flusher makes
 /// no pause between the runs.
 const GC_PERIOD: Duration = Duration::from_secs(1);
+/// Before a compaction, one in this many runs of the garbage collection is synced.
+const UNSYNCED_SWEEPS_MAX: u64 = 32;
 /// The maximum number of steps of copies in one transaction. The steps of a transaction share one fsync, which
 /// matters when there are thousands of small copies.
 const COPY_STEPS_MAX: usize = 256;
@@ -139,7 +141,6 @@ impl Flusher {
                 None => drop(self.shared.check_disk()),
             }
             self.collect_garbage();
-            self.trim_if_due();
         }
     }
 
@@ -171,7 +172,10 @@ impl Flusher {
                 }
                 self.shared.send_to_writer(ReplicaWriterCommand::FlushFinished(flushed));
             }
-            FlusherCommand::Copy(step) => self.write_copies(step),
+            FlusherCommand::Copy(step) => {
+                let runs = self.write_copies(step);
+                self.sweep_replaced_data(runs);
+            }
             FlusherCommand::Abandon(generation) => {
                 self.unfinished_copies.remove(&generation);
                 self.may_have_garbage = true;
@@ -242,12 +246,15 @@ impl Flusher {
 
     /// Writes a step of a copy, and the steps queued behind it.
     ///
-    /// While further steps are queued, complete copies wait for an fsync that they share.
-    fn write_copies(&mut self, first: CopyStep) {
+    /// While further steps are queued, complete copies wait for an fsync that they share. Returns the number of
+    /// runs in which the garbage collection removes as many rows.
+    fn write_copies(&mut self, first: CopyStep) -> u64 {
+        let mut runs = 0;
         let mut next = Some(first);
         let mut unsynced_copies = Vec::new();
         while let Some(first) = next.take() {
             let steps = self.collect_steps(first);
+            runs += steps.iter().map(|step| 1 + step.rows.len() as u64 / GC_ROWS_MAX).sum::<u64>();
             let unfinished = steps.iter().filter(|step| step.completion.is_none());
             self.unfinished_copies.extend(unfinished.map(|step| step.generation));
             // If the engine was reopened after a copy was started, the earlier rows of the copy are lost.
@@ -284,6 +291,16 @@ impl Flusher {
                     }
                     drop(done.send(written.clone()));
                 }
+            }
+        }
+        runs
+    }
+
+    /// Removes garbage twice as fast as copies add rows. A node that catches up would otherwise hold its data twice.
+    fn sweep_replaced_data(&mut self, runs: u64) {
+        for _ in 0..2 * runs {
+            if !self.may_have_garbage || !self.sweep(Durability::None) {
+                return;
             }
         }
     }
@@ -422,20 +439,23 @@ impl Flusher {
             return Err(why.clone());
         }
         self.shared.is_compacting.store(true, Ordering::Release);
-        // Only durable commits let a nearly full disk reuse the pages.
-        while self.sweep(Durability::Immediate) {}
-        let outcome = compact(&self.shared.engine);
+        // The compaction reopens the engine, which ends these copies.
+        self.unfinished_copies.clear();
+        self.sweep_all();
+        let outcome = compact(&self.shared.engine, |txn| Ok(read_committed(txn)?.totals));
         self.shared.is_compacting.store(false, Ordering::Release);
         self.reload_stale();
         self.shared.check_disk();
         outcome
     }
 
-    fn trim_if_due(&mut self) {
-        match self.shared.engine.trim_if_due() {
-            Ok(false) => {}
-            Ok(true) => self.reload_stale(),
-            Err(reason) => self.fail(format!("it cannot be reopened: {reason}")),
+    /// Removes all garbage. Only durable commits let a nearly full disk reuse the pages.
+    fn sweep_all(&mut self) {
+        for step in 1.. {
+            let is_synced = step % UNSYNCED_SWEEPS_MAX == 0;
+            if !self.sweep(if is_synced { Durability::Immediate } else { Durability::None }) {
+                return;
+            }
         }
     }
 
@@ -454,7 +474,7 @@ impl Flusher {
     fn collect_garbage(&mut self) {
         let shared = Arc::clone(&self.shared);
         let is_idle = shared.queue_is_empty() && !shared.is_exporting();
-        let is_short = shared.disk.meter.ledger().is_short();
+        let is_short = shared.disk.space().is_low;
         let is_urgent = self.may_have_garbage && (is_idle || is_short);
         let is_due = is_urgent || now().saturating_duration_since(self.last_sweep) >= GC_PERIOD;
         if !is_due || self.is_stopping {

@@ -21,10 +21,10 @@ const ROW_BYTES: usize = 128;
 
 /// A value as written by the last applied entry of its key.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct MemtableValue {
-    pub(super) etag: Etag,
-    pub(super) content_type: ContentType,
-    pub(super) content: Bytes,
+pub(crate) struct MemtableValue {
+    pub(crate) etag: Etag,
+    pub(crate) content_type: ContentType,
+    pub(crate) content: Bytes,
 }
 
 impl MemtableValue {
@@ -54,6 +54,8 @@ pub(super) struct ChangedRows {
     pub(super) routers: BTreeMap<(DataGeneration, u128), Option<Arc<RouterHistory>>>,
     /// Approximate size in memory, in bytes. Replaced rows still count.
     pub(super) bytes: usize,
+    /// Size of the data that installed copies replace. The garbage collection may remove it after the flush.
+    pub(super) replaced_bytes: u64,
 }
 
 impl ChangedRows {
@@ -125,6 +127,7 @@ impl ChangedRows {
     /// Adds the rows of a later group.
     fn merge(&mut self, later: Self) {
         self.bytes += later.bytes;
+        self.replaced_bytes += later.replaced_bytes;
         if later.round.is_some() {
             self.round = later.round;
         }

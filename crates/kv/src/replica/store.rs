@@ -69,8 +69,8 @@ pub(super) struct ReplicaShared {
     next_id: AtomicU64,
     /// Whether the last check of the disk found space for values.
     has_disk_space: AtomicBool,
-    /// The space for values at the last check of the disk, in bytes.
-    spare_bytes: AtomicU64,
+    /// The free bytes at the last check of the disk.
+    free_bytes: AtomicU64,
     /// Bytes of the rows in the memtable.
     pub(super) unflushed_bytes: AtomicU64,
     /// Reasons to refuse new writes even if `has_disk_space` is set: one bit for each [`BackpressureReason`].
@@ -162,7 +162,7 @@ impl ReplicatedStore {
             queued: AtomicUsize::new(0),
             next_id,
             has_disk_space: AtomicBool::new(true),
-            spare_bytes: AtomicU64::new(0),
+            free_bytes: AtomicU64::new(0),
             unflushed_bytes: AtomicU64::new(0),
             backpressure: AtomicU8::new(0),
             is_closing: AtomicBool::new(false),
@@ -441,12 +441,10 @@ impl ReplicaStore for ReplicatedStore {
     }
 
     /// An entry may become two rows: one in the log, and the value. A row can take twice its size in the engine's pages.
-    /// Rows on their way may use half of `free_bytes_min`, and the other half stays for deletes.
     fn has_room_after(&self, unwritten_bytes: u64) -> bool {
         let shared = &*self.shared;
         let needed = 2 * (shared.unflushed_bytes.load(Ordering::Acquire) + 2 * unwritten_bytes);
-        let spare = shared.spare_bytes.load(Ordering::Acquire);
-        self.has_room() && needed <= spare.saturating_add(shared.options.free_bytes_min / 2)
+        self.has_room() && needed <= shared.room_bytes()
     }
 
     async fn export(&self, partition: Partition) -> Result<KvExport, StoreError> {
@@ -567,10 +565,10 @@ impl ReplicaShared {
 
     /// Measures the free disk space and returns which writes the disk can take.
     pub(super) fn check_disk(&self) -> DiskCapacity {
-        let capacity = self.engine.check_disk();
+        let capacity = self.disk.check_capacity();
         let space = self.disk.space();
         self.metrics.store.set_disk_capacity(capacity, space);
-        self.spare_bytes.store(space.spare_bytes, Ordering::Release);
+        self.free_bytes.store(space.free_bytes, Ordering::Release);
         self.has_disk_space.store(capacity == DiskCapacity::AllWrites, Ordering::Release);
         capacity
     }
@@ -578,6 +576,11 @@ impl ReplicaShared {
     /// Whether the last check of the disk found space for values.
     pub(super) fn has_disk_space(&self) -> bool {
         self.has_disk_space.load(Ordering::Acquire)
+    }
+
+    /// The disk space for rows that the engine does not hold yet. Half of `free_bytes_min` stays for deletes.
+    pub(super) fn room_bytes(&self) -> u64 {
+        self.free_bytes.load(Ordering::Acquire).saturating_sub(self.options.free_bytes_min / 2)
     }
 
     /// Sets or clears a reason to refuse new writes.
@@ -617,6 +620,7 @@ impl ReplicaShared {
         stats.totals = StoreStats { keys: changes.totals.keys, value_bytes: changes.totals.value_bytes };
         self.update_totals_metrics(stats.totals);
         drop(stats);
+        self.disk.set_totals(&changes.totals);
         self.metrics.count(changes.counts);
     }
 
@@ -628,6 +632,7 @@ impl ReplicaShared {
         stats.partitions = committed.states.iter().map(|(of, state)| (*of, published(state))).collect();
         stats.totals = StoreStats { keys: totals.keys, value_bytes: totals.value_bytes };
         self.update_totals_metrics(stats.totals);
+        self.disk.set_totals(&totals);
     }
 
     fn update_totals_metrics(&self, totals: StoreStats) {

@@ -7,7 +7,7 @@ use super::tables::{ReplicaTables, chunks_of, log_range};
 use crate::engine::EngineError;
 
 /// The maximum number of rows removed in one run, which bounds how long the next flush waits.
-const GC_ROWS_MAX: u64 = 128;
+pub(super) const GC_ROWS_MAX: u64 = 128;
 
 /// The result of one run.
 pub(super) struct GcResult {

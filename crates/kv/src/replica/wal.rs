@@ -23,7 +23,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::record::{RecordDefect, WalCheckpoint};
 use crate::disk::Disk;
-use crate::disk_file::{drop_from_page_cache, open_uncached};
+use crate::disk_file::{drop_from_page_cache, open_uncached, overwrite_in_place};
 use crate::engine::OpenError;
 use crate::record::RecordDecoder;
 
@@ -318,6 +318,7 @@ impl RecordHeader {
 fn make_file(path: &Path, header: &[u8]) -> io::Result<File> {
     let mut options = private_file();
     let mut file = options.read(true).write(true).create(true).truncate(true).open(path)?;
+    overwrite_in_place(&file);
     let mut remaining = WAL_BYTES as usize;
     while remaining > 0 {
         let length = remaining.min(ZEROS.len());

@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 
 use super::batch::{CommittedStates, GroupBuilder, GroupChanges};
 use super::flusher::FlusherCommand;
-use super::memory::StagedCopyId;
+use super::memory::{ChangedRows, StagedCopyId};
 use super::ops::WalPayload;
 use super::store::{BackpressureReason, ReplicaShared};
 use super::view::WriterView;
@@ -37,6 +37,10 @@ const GROUP_BYTES_MAX: usize = 4 << 20;
 const UNSYNCED_BYTES_MAX: usize = (WAL_BYTES / 8) as usize;
 /// Size of the memtable, in bytes, at which it is flushed.
 const MEMORY_BYTES_MAX: usize = 16 << 20;
+/// The memtable is also flushed when its copies replace this many bytes, which then become reusable.
+const REPLACED_BYTES_MAX: u64 = 32 << 20;
+/// The memtable is also flushed when it exceeds one in this many parts of the disk's room.
+const ROOM_PARTS: u64 = 8;
 /// Rows are flushed at an age of half to three quarters of this: see [`Wal::flush_share`].
 #[cfg(not(test))]
 const FLUSH_PERIOD: Duration = Duration::from_secs(16);
@@ -411,22 +415,27 @@ impl ReplicaWriter {
             return;
         }
         let age = self.dirty_since.map(|since| now().saturating_duration_since(since));
-        let period = match self.shared.has_disk_space() {
-            true => FLUSH_PERIOD.mul_f64(self.wal.flush_share() as f64 / 256.0),
-            // Deletes free space in the database.
-            false => CHECK_PERIOD,
-        };
+        let period = FLUSH_PERIOD.mul_f64(self.wal.flush_share() as f64 / 256.0);
         let is_old = age.is_some_and(|age| age >= period);
         #[cfg(test)]
         let is_old = is_old || self.shared.disk.faults.rows_are_old.load(Ordering::Relaxed);
-        let is_large =
-            || self.wal.is_flush_due() || self.shared.memtable.read().active.bytes >= MEMORY_BYTES_MAX;
-        if (is_old || !self.next_flush_waiters.is_empty() || is_large())
+        if (is_old || !self.next_flush_waiters.is_empty() || self.is_memtable_large())
             && let Err(why) = self.flush()
         {
             self.next_flush_waiters.drain(..).for_each(|done| done(Err(why.clone())));
             self.fatal_error = Some(why);
         }
+    }
+
+    fn is_memtable_large(&self) -> bool {
+        let ChangedRows { bytes, replaced_bytes, .. } = self.shared.memtable.read().active;
+        // Rows count against the disk's room until their flush shows whether they have needed any.
+        let is_crowding =
+            self.shared.has_disk_space() && bytes as u64 > self.shared.room_bytes() / ROOM_PARTS;
+        self.wal.is_flush_due()
+            || bytes >= MEMORY_BYTES_MAX
+            || replaced_bytes >= REPLACED_BYTES_MAX
+            || is_crowding
     }
 
     /// Hands the memtable to the flusher, and switches the log to its other file. No flush may be in progress.

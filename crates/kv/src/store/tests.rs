@@ -581,37 +581,14 @@ mod full {
         for key in 0..8 {
             assert_eq!(store.delete(P, &[key], Precondition::NONE).await, Ok(DeleteOutcome::Deleted));
         }
-        // The space is free when garbage collection has removed the chunks of all values.
-        ringway_testkit::wait::until("space", async || store.spare_bytes() > 3_000_000).await;
+        assert!(store.disk_space().is_compaction_due);
+        store.compact().await.unwrap();
         let mut stored = 0;
         while put(&store, &[stored], &large).await.is_ok() {
             stored += 1;
         }
         assert!((2..8).contains(&stored), "{stored} values fit, and the reserve stays");
         assert_eq!(store.shared.metrics.reopened.get(), 0);
-    }
-
-    #[tokio::test]
-    async fn upload_in_progress_outlasts_the_trim_of_the_file() {
-        let dir = TempDir::new().unwrap();
-        let store = open(dir.path(), KvOptions { free_bytes_min: 2_000_000, ..options() });
-        let large = value(10 * CHUNK_BYTES, 1);
-        for key in 0..8 {
-            put(&store, &[key], &large).await.unwrap();
-        }
-        let (first, rest) = large.split_at(3 * CHUNK_BYTES);
-        let mut upload = store.put(P, b"new", ContentType::default());
-        upload.write(Bytes::copy_from_slice(first)).await.unwrap();
-        put(&store, b"makes the disk hold the chunks", b"x").await.unwrap();
-        store.shared.disk.simulate_full_disk();
-        for key in 0..8 {
-            store.delete(P, &[key], Precondition::NONE).await.unwrap();
-        }
-        let is_trimmed = async || store.shared.engine.reopen_count() > 0 && store.spare_bytes() > 3_000_000;
-        ringway_testkit::wait::until("the file is trimmed", is_trimmed).await;
-        upload.write(Bytes::copy_from_slice(rest)).await.unwrap();
-        upload.commit(Precondition::NONE).await.unwrap();
-        assert_eq!(get(&store, b"new").await.unwrap().unwrap(), large);
     }
 
     #[tokio::test]

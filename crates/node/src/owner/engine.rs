@@ -414,6 +414,7 @@ impl<S: ReplicaStore> Engine<S> {
             EngineRequest::Compaction { stage, reply } => {
                 self.compaction = stage;
                 self.update_health(now);
+                self.apply_desired_placement();
                 let _ = reply.send(());
             }
         }
@@ -440,6 +441,11 @@ impl<S: ReplicaStore> Engine<S> {
         for message in messages {
             self.outputs.counters.received(&message);
             if let Message::Append { entries, .. } = &message {
+                if !entries.is_empty() && self.unwritten.is_backlog_full() {
+                    // Like a lost message: the primary sends the entries again.
+                    self.outputs.counters.dropped_appends.add(1);
+                    continue;
+                }
                 self.reserve_space(entries.iter().map(|entry| entry.bytes()).sum());
             }
             let envelope = Envelope { from: from.clone(), to: self.me.clone(), message };
@@ -479,7 +485,9 @@ impl<S: ReplicaStore> Engine<S> {
 
     fn apply_desired_placement(&mut self) {
         let mut desired_placement = Arc::clone(&self.inputs.desired_placement.borrow_and_update());
-        if self.is_stopping && !desired_placement.stopping {
+        // A compacting node serves no reads, so even an owner with a full disk is the better primary.
+        let must_hand_over = self.is_stopping || self.compaction != CompactionStage::Idle;
+        if must_hand_over && !desired_placement.stopping {
             desired_placement = Arc::new(Wishes { stopping: true, ..(*desired_placement).clone() });
         }
         self.ownership.handle_wishes(Clock::now(), desired_placement);

@@ -69,6 +69,7 @@ pub(crate) struct Counters {
     append_full: Counter,
     appends_received: Counter,
     entries_received: Counter,
+    pub(crate) dropped_appends: Counter,
     pub(crate) disk_batches: Counter,
     pub(crate) handoff_bytes: Counter,
     imports: [Counter; CopyOutcome::LABELS.len()],
@@ -359,6 +360,11 @@ const METRICS: &[Metric<(Arc<Counters>, Gauges)>] = &[
         |(counters, _)| {
             labelled("reason", ["gap", "disk_full"], [counters.append_gaps.get(), counters.append_full.get()])
         },
+    ),
+    Metric::counter(
+        "appends_dropped_total",
+        "Appends that this node has dropped, because 64 MiB of entries waited for its disk. The primary repeats them.",
+        |(counters, _)| Series::single(counters.dropped_appends.get()),
     ),
     Metric::counter("disk_batches_total", "Batches handed to the store.", |(counters, _)| {
         Series::single(counters.disk_batches.get())

@@ -271,7 +271,9 @@ async fn deletes_free_space_on_a_full_disk() {
     assert_eq!(store.spare_bytes(), 0);
     let deletes: Vec<_> = (0..8).map(|n| (None, delete(&[n]))).collect();
     apply_all(&store, 8, &deletes).await;
-    wait_until(|| store.has_room() && store.spare_bytes() > 1_000_000).await;
+    assert!(store.disk_space().is_compaction_due);
+    store.compact().await.unwrap();
+    assert!(store.has_room() && store.spare_bytes() > 1_000_000);
     assert!(store.spare_bytes() < 5_000_000, "{}", store.spare_bytes());
 }
 
