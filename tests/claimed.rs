@@ -309,7 +309,7 @@ fn node_leaves_a_derived_cluster_by_drain_or_after_its_death_by_evict() {
 }
 
 #[test]
-fn owned_dumps_of_a_derived_cluster_have_no_value_from_before_a_change_of_weights() {
+fn default_dumps_of_a_derived_cluster_have_no_value_from_before_a_change_of_weights() {
     let (cluster, client) = (Cluster::start(2), Client::new());
     let store = |value: &[u8]| {
         let put = |key| client.put(&format!("{}/kv/k{key}", cluster.proxy.url), value).status < 300;
@@ -327,7 +327,8 @@ fn owned_dumps_of_a_derived_cluster_have_no_value_from_before_a_change_of_weight
         let text: String = cluster.nodes.iter().map(|node| dump(&node.admin)).collect();
         ["\"old\"", "\"new\""].map(|value| text.matches(value).count())
     };
-    assert!(counts(&[])[0] > 0);
+    assert!(counts(&["--all"])[0] > 0);
+    assert_eq!(counts(&[]), [0, 60]);
     assert_eq!(counts(&["--owned"]), [0, 60]);
 }
 

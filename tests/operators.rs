@@ -202,12 +202,18 @@ fn a_failed_restore_names_its_cause() {
     assert!(printed.contains("cut off"), "{printed}");
     let (code, printed) = restore("/nowhere/dump", &cluster.proxy.url);
     assert!(code == Some(2) && printed.contains("/nowhere/dump"), "{printed}");
-    let value = r#"{"bytes":1,"content_type":"","etag":"\"0-00\"","key":"a","value":"v"}"#;
+    let checksum = ringway_kv::dump_format::value_check(b"v");
+    let value = format!(r#"{{"bytes":1,"content_type":"","etag":"0-{checksum}","key":"a","value":"v"}}"#);
     fs::write(&file, format!("{value}\n")).unwrap();
     let (code, printed) = restore(file.to_str().unwrap(), &format!("{}/other/{{key}}", cluster.proxy.url));
     assert!(code == Some(1) && printed.contains("404"), "{printed}");
-    let (code, printed) = restore(file.to_str().unwrap(), &cluster.proxy.url);
-    assert!(code == Some(1) && printed.contains("another checksum"), "{printed}");
+    fs::write(&file, value.replace(r#""v""#, r#""w""#)).unwrap();
+    assert_eq!(restore(file.to_str().unwrap(), &cluster.proxy.url).0, Some(1));
+    assert_eq!(
+        Client::new().get(&format!("{}/kv/a", cluster.proxy.url)).status,
+        404,
+        "the value has changed"
+    );
 }
 
 #[test]

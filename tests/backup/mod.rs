@@ -10,7 +10,7 @@ use std::process::Output;
 
 use serde_json::Value;
 
-use crate::support::workload::{keys, store_all};
+use crate::support::workload::{assert_all_there, keys, store_all};
 use crate::support::{CLAIMED_PARTITIONS, Client, Cluster, TIMEOUT, finish_with, ringway, run, run_ok};
 
 /// The exit code, and all that a command has printed.
@@ -74,7 +74,7 @@ fn backup_has_each_key_once_with_a_node_down_and_fails_without_a_quorum() {
     let summary: Value = serde_json::from_slice(&compared.stdout).unwrap();
     assert!(summary["missing_partitions"].as_u64().unwrap() > 0 && summary["same"] == 0, "{summary}");
     assert_outcome(&restore(&cluster, &of_one_node, &["--incomplete"]), 1, gap);
-    assert_outcome(&restore_from_standard_input(&cluster, &of_one_node), 1, gap);
+    assert_outcome(&restore_from_standard_input(&cluster, &of_one_node), 2, "write the dumps of all nodes");
 
     cluster.node("n1").process.kill();
     let path = cluster.dir.path().join("backup.jsonl");
@@ -101,11 +101,26 @@ fn backup_has_each_key_once_with_a_node_down_and_fails_without_a_quorum() {
 
     let with_older_copies = of_one_node + &backup;
     assert_outcome(&restore(&cluster, &with_older_copies, &[]), 0, "there already 60");
-    assert_outcome(&restore_from_standard_input(&cluster, &with_older_copies), 0, "older and newer copies");
+    assert_outcome(&restore_from_standard_input(&cluster, &with_older_copies), 2, "standard input");
 
     cluster.node("n2").process.kill();
     assert_outcome(&back_up("0s"), 1, "backup.jsonl is unchanged");
     assert_eq!(fs::read_to_string(&path).unwrap(), backup);
+}
+
+#[test]
+fn dumps_of_a_quorum_of_crashed_nodes_have_every_acknowledged_write() {
+    let mut cluster = Cluster::claimed(3);
+    let keys = keys(200);
+    store_all(&Client::new(), &cluster.proxy.url, &keys);
+    cluster.nodes.iter_mut().for_each(|node| node.process.kill());
+    let dump =
+        |index: usize| String::from_utf8(dump_directory(&cluster.nodes[index].data_dir).stdout).unwrap();
+
+    let restored = Cluster::start(1);
+    assert_outcome(&restore(&restored, &dump(0), &[]), 2, "fewer than a quorum");
+    assert_outcome(&restore(&restored, &(dump(0) + &dump(2)), &[]), 0, "written 200");
+    assert_all_there(&Client::new(), &restored.proxy.url, &keys);
 }
 
 #[test]

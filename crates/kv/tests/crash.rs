@@ -250,6 +250,9 @@ mod dump {
         let (counts, mut lines) = lines(&path);
         assert_eq!((counts.values, counts.corrupt), (3, 0));
         assert_eq!(lines.pop(), Some(end_line(3)));
+        for line in &mut lines {
+            assert!(line.as_object_mut().unwrap().remove("check").is_some());
+        }
         let etags: Vec<_> = lines.iter().map(|line| line["etag"].as_str().unwrap().to_owned()).collect();
         let content_type = "text/plain";
         assert_eq!(

@@ -483,15 +483,18 @@ pub(crate) struct DumpArgs {
     // Not an `env` of clap: a variable that is set would then conflict with --dir.
     #[arg(long, value_name = "URL")]
     pub admin: Option<String>,
-    /// In derived ownership, leave out the old values of keys that another node owns now.
-    #[arg(long, conflicts_with = "dir")]
+    /// In derived ownership, leave out the old values of keys that another node owns now. This is the default.
+    #[arg(long, conflicts_with_all = ["dir", "all"])]
     pub owned: bool,
+    /// In derived ownership, include the old values of keys that another node owns now.
+    #[arg(long)]
+    pub all: bool,
 }
 
 /// Arguments of `kv restore`.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// The file of `ringway kv backup`, or one of `ringway kv dump` for each node (`-`: standard input).
+    /// The file of `ringway kv backup`, or one of `ringway kv dump` for each node (`-`: a backup on standard input).
     ///
     /// If several files hold a copy of the same partition, the newest copy counts. Files are checked for missing
     /// partitions before anything is written, and standard input afterwards.
@@ -512,7 +515,7 @@ pub(crate) struct RestoreArgs {
     /// Write nothing, only list keys that differ or are missing.
     #[arg(long, conflicts_with = "overwrite")]
     pub compare: bool,
-    /// Restore what the files have even if they lack partitions or were cut short. The exit code is then 1.
+    /// Restore what the files have even if they lack partitions or a quorum, or were cut short. The exit code is then 1.
     #[arg(long)]
     pub incomplete: bool,
     /// Print JSON.

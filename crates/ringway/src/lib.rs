@@ -135,7 +135,7 @@ fn run(cli: Cli, layer: Option<LayerFactory>) -> Result<ExitCode, Failure> {
             Some(KvCommand::Backup(args)) => commands::runtime()?.block_on(commands::backup::run(&args)),
             Some(KvCommand::Dump(args)) => match &args.dir {
                 Some(dir) => commands::kv::dump(dir),
-                None => commands::runtime()?.block_on(commands::kv::dump_live(args.admin, args.owned)),
+                None => commands::runtime()?.block_on(commands::kv::dump_live(args.admin, args.all)),
             },
             Some(KvCommand::Restore(args)) => commands::runtime()?.block_on(commands::restore::run(&args)),
             Some(KvCommand::Compact(args)) => commands::runtime()?.block_on(commands::compact::run(&args)),

@@ -8,7 +8,8 @@ use ringway_node::ownership::Position;
 use ringway_topology::Partition;
 
 use super::format::partition_end_line;
-use super::{DumpCounts, READ_BYTES, ValueLines, partition_line, put_line};
+use super::values::{ValueLines, partition_head};
+use super::{DumpCounts, READ_BYTES};
 use crate::engine::{EngineError, HEADS};
 use crate::replica::{DamagedValues, DataGeneration, REPLICA_HEADS, read_state};
 
@@ -91,7 +92,7 @@ impl BackupCursor {
                 return Ok(None);
             }
         };
-        put_line(lines, partition_line(partition, &state));
+        lines.extend(partition_head(partition, &state).line());
         let generation = DataGeneration { partition, number: state.generation };
         let after = generation.head_key(&[]);
         Ok(Some(OpenPartition {

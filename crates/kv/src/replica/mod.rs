@@ -22,6 +22,7 @@
 //! # Reads
 //! `store` looks values up in the memtable and in the engine. `large_reads` bounds the memory for values that slow
 //! clients read. `damage` collects values that are damaged, and the flusher replaces them by copies of other owners.
+//! `log_end` gives a dump the writes that are logged and not yet applied.
 //!
 //! `record` has the encoding of the rows, and `tables` the tables.
 
@@ -33,6 +34,7 @@ mod flush;
 mod flusher;
 mod import;
 mod large_reads;
+mod log_end;
 mod memory;
 mod metrics;
 mod ops;
@@ -53,8 +55,9 @@ pub use store::ReplicatedStore;
 
 pub(crate) use damage::DamagedValues;
 pub(crate) use large_reads::{CopyBytes, SharedCopy, ValueCopy};
+pub(crate) use log_end::{ChangedValues, LogEnd, read_log_end};
 pub(crate) use record::{DataGeneration, PartitionState, split_head_key};
-pub(crate) use replay::{has_log, replay_stopped};
+pub(crate) use replay::{Replayed, has_log, replay_stopped};
 pub(crate) use tables::{
-    ACCEPTORS, META_WAL, REPLICA_HEADS, STATES, is_owner, open_if_exists, read_state, read_value,
+    ACCEPTORS, META_WAL, REPLICA_HEADS, STATES, open_if_exists, read_acceptor, read_state, read_value,
 };

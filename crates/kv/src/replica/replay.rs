@@ -72,24 +72,32 @@ pub(crate) fn has_log(txn: &ReadTransaction) -> Result<bool, EngineError> {
     Ok(txn.open_table(META)?.get(META_WAL)?.is_some())
 }
 
+/// Whether the database of a stopped node has all its writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Replayed {
+    All,
+    /// Damaged partitions have prevented the replay.
+    Nothing,
+}
+
 /// Replays the log of a stopped node into its database, for a dump.
 pub(crate) fn replay_stopped(
     dir: &Path,
     store: StoreId,
     cache_bytes: u64,
     disk: &Arc<Disk>,
-) -> Result<(), OpenError> {
+) -> Result<Replayed, OpenError> {
     let (engine, totals) =
         Engine::open(dir, store, cache_bytes, Arc::clone(disk), DatabaseOwnership::Claimed)?;
     let outcome = match catch_engine_panic(|| engine.read(read_committed)) {
         Ok(Ok(mut committed)) => {
             let ids = AtomicU64::new(totals.next_id);
-            open_and_replay(dir, store, &engine, disk, &mut committed, &ids).map(drop)
+            open_and_replay(dir, store, &engine, disk, &mut committed, &ids).map(|_| Replayed::All)
         }
         // Continue without the log: the intact data can still be read, and the dump reports each damaged partition.
         _ => {
             tracing::warn!(dir = %dir.display(), "partitions are damaged: log not replayed, writes may be missing");
-            Ok(())
+            Ok(Replayed::Nothing)
         }
     };
     engine.close();

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use redb::{
     ReadOnlyTable, ReadTransaction, ReadableTable, Table, TableDefinition, TableError, WriteTransaction,
 };
-use ringway_node::ownership::Copy;
-use ringway_topology::{Partition, StoreId};
+use ringway_node::ownership::Acceptor;
+use ringway_topology::Partition;
 
 use super::record::{
     DataGeneration, PartitionState, RecordDefect, decode_acceptor, decode_router, encode_router,
@@ -220,16 +220,12 @@ pub(super) fn log_range(
     (partition.0, number, first, 0)..=(partition.0, number, last, u32::MAX)
 }
 
-/// Whether the stored claim of a partition names `store`, and its data is that of an owner. False if the record is
-/// damaged.
-pub(crate) fn is_owner(
+/// Reads the acceptor's record of a partition. `None` if it is missing or damaged.
+pub(crate) fn read_acceptor(
     txn: &ReadTransaction,
     partition: Partition,
-    store: StoreId,
-) -> Result<bool, EngineError> {
-    let Some(acceptors) = open_if_exists(txn, ACCEPTORS)? else { return Ok(false) };
-    let Some(record) = acceptors.get(partition.0)? else { return Ok(false) };
-    let Ok(acceptor) = decode_acceptor(partition, record.value()) else { return Ok(false) };
-    let is_named = acceptor.claim.is_some_and(|claim| claim.owners.iter().any(|owner| owner.store == store));
-    Ok(is_named && acceptor.copy == Copy::Owned)
+) -> Result<Option<Acceptor>, EngineError> {
+    let Some(acceptors) = open_if_exists(txn, ACCEPTORS)? else { return Ok(None) };
+    let record = acceptors.get(partition.0)?;
+    Ok(record.and_then(|record| decode_acceptor(partition, record.value()).ok()))
 }

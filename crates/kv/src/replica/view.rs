@@ -22,18 +22,28 @@ pub(super) type StoredValueInfo = Result<(Etag, u64), RecordDefect>;
 /// A view of everything written so far.
 pub(super) struct WriterView<'a> {
     memtable: &'a Memtable,
-    engine: &'a Engine,
+    stored: StoredRows<'a>,
     /// The rows that were being flushed when the view was made. A row that leaves the memtable after that is still
     /// here. A row that left it earlier is in the snapshot, which is taken later.
     flushing: Option<Arc<ChangedRows>>,
-    /// The engine's snapshot and its reopen count. Taken at the first read from the engine.
-    snapshot: OnceCell<(u64, ReadTransaction)>,
+}
+
+/// Where a view finds the rows of the engine.
+enum StoredRows<'a> {
+    /// The engine, with a snapshot and its reopen count. The first read takes the snapshot.
+    Latest(&'a Engine, OnceCell<(u64, ReadTransaction)>),
+    Snapshot(&'a ReadTransaction),
 }
 
 impl<'a> WriterView<'a> {
     pub(super) fn new(memtable: &'a Memtable, engine: &'a Engine) -> Self {
         let flushing = memtable.read().flushing.clone();
-        Self { memtable, engine, flushing, snapshot: OnceCell::new() }
+        Self { memtable, flushing, stored: StoredRows::Latest(engine, OnceCell::new()) }
+    }
+
+    /// A view of a snapshot. `memtable` must be empty.
+    pub(super) fn of_snapshot(memtable: &'a Memtable, txn: &'a ReadTransaction) -> Self {
+        Self { memtable, flushing: None, stored: StoredRows::Snapshot(txn) }
     }
 
     /// The value under a key. `group_rows` has the rows of the group.
@@ -85,7 +95,7 @@ impl<'a> WriterView<'a> {
         Ok(seen.into_iter().map(|(id, seen)| (seen, id)).collect())
     }
 
-    /// An entry of a partition's log. Only the replay at a start calls this, when no flush is in progress, so the
+    /// An entry of a partition's log. Only a replay and a dump call this. Their memtables are not flushed, so the
     /// rows in `flushing` are not searched.
     pub(super) fn entry(
         &self,
@@ -112,11 +122,15 @@ impl<'a> WriterView<'a> {
         &self,
         read: impl FnOnce(&ReadTransaction) -> Result<T, EngineError>,
     ) -> Result<T, EngineError> {
-        if self.snapshot.get().is_none() {
-            let _ = self.snapshot.set(self.engine.snapshot()?);
+        let (engine, snapshot) = match &self.stored {
+            StoredRows::Latest(engine, snapshot) => (engine, snapshot),
+            StoredRows::Snapshot(txn) => return read(txn),
+        };
+        if snapshot.get().is_none() {
+            let _ = snapshot.set(engine.snapshot()?);
         }
-        let Some((reopen_count, txn)) = self.snapshot.get() else { return Err(EngineError::Stopped) };
-        self.engine.if_not_reopened(*reopen_count, || read(txn))
+        let Some((reopen_count, txn)) = snapshot.get() else { return Err(EngineError::Stopped) };
+        engine.if_not_reopened(*reopen_count, || read(txn))
     }
 }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use memchr::memmem;
 use ringway_admin::api::PartitionsView;
 use ringway_admin::client::AdminClient;
 use ringway_config::Config;
@@ -91,7 +92,7 @@ pub(crate) fn dump(dir: &Path) -> Result<ExitCode, Failure> {
 /// # Errors
 /// Exit code 2 when no node is named, 4 when the listener does not answer, 1 when the dump ends early or a value is
 /// corrupt.
-pub(crate) async fn dump_live(admin: Option<String>, is_owned_only: bool) -> Result<ExitCode, Failure> {
+pub(crate) async fn dump_live(admin: Option<String>, has_leftovers: bool) -> Result<ExitCode, Failure> {
     let admin = admin.or_else(|| std::env::var(ADMIN_VARIABLE).ok()).ok_or_else(|| {
         Failure::bad_input(format!(
             "kv dump needs a node; write --dir DIR for a stopped node, or --admin URL for a running one \
@@ -105,7 +106,7 @@ pub(crate) async fn dump_live(admin: Option<String>, is_owned_only: bool) -> Res
     let mut progress = ProgressLine::new();
     let mut reported_at = Duration::ZERO;
     let written = client
-        .stream(if is_owned_only { "/v1/dump/owned" } else { "/v1/dump" }, |chunk| {
+        .stream(if has_leftovers { "/v1/dump" } else { "/v1/dump/owned" }, |chunk| {
             counter.scan(chunk);
             if progress.elapsed() >= reported_at + PROGRESS_INTERVAL {
                 reported_at = progress.elapsed();
@@ -119,6 +120,12 @@ pub(crate) async fn dump_live(admin: Option<String>, is_owned_only: bool) -> Res
         .await
         .and_then(|()| Ok(out.flush()?));
     drop(progress);
+    if counter.has_left_out {
+        log::write_line(format_args!(
+            "warning: the dump lacks this node's old values of partitions that other nodes own now. Clients cannot \
+             read these values. To move them to their owners, dump with --all"
+        ));
+    }
     match written {
         // It is not an error if the reader has closed the pipe (`| head`).
         Err(failure) if failure.is_broken_pipe() => Ok(ExitCode::SUCCESS),
@@ -150,19 +157,23 @@ async fn count_lines(client: &mut AdminClient) -> Option<u64> {
 struct LineCounter {
     lines: u64,
     corrupt: u64,
+    has_left_out: bool,
     line: Vec<u8>,
 }
 
 impl LineCounter {
     /// A text that only lines of corrupt values and corrupt partition states contain, because quotes in keys and
     /// values are escaped.
-    const MARK: &[u8] = b"\"corrupt\":";
+    const CORRUPT_MARK: &[u8] = b"\"corrupt\":";
+    /// The same for the line that says that values were left out.
+    const LEFT_OUT_MARK: &[u8] = b"\"left_out\":";
 
     fn scan(&mut self, mut chunk: &[u8]) {
         while let Some(end) = chunk.iter().position(|&byte| byte == b'\n') {
             self.line.extend_from_slice(&chunk[..end]);
             self.lines += 1;
-            self.corrupt += u64::from(self.line.windows(Self::MARK.len()).any(|part| part == Self::MARK));
+            self.corrupt += u64::from(memmem::find(&self.line, Self::CORRUPT_MARK).is_some());
+            self.has_left_out |= memmem::find(&self.line, Self::LEFT_OUT_MARK).is_some();
             self.line.clear();
             chunk = &chunk[end + 1..];
         }

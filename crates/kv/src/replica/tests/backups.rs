@@ -42,16 +42,46 @@ async fn dump_covers_only_partitions_that_its_node_owns_and_has_data_of() {
     let without_entries = [acceptor(Partition(5)), acceptor(Partition(6)), log_without_entries(Partition(6))];
     write(&store, [former_owner, joiner].into_iter().chain(without_entries).collect()).await;
 
-    let cluster = DumpCluster { name: "shop".to_owned(), id: Some("a".to_owned()), partitions: 8 };
-    let node = NodeDump { cluster, store: STORE, owned: [].into(), left_out: [].into() };
-    let lines = dump_lines(&store, DumpScope::Node(node)).await;
+    let lines = dump_lines(&store, DumpScope::Node(node_of(8))).await;
     let [.., coverage, end] = lines.as_slice() else { panic!("{lines:?}") };
     let expected = json!({
         "cluster": "shop", "cluster_id": "a", "covers": [[0, 1], [4, 4]], "partitions": 8,
-        "partition": u32::MAX, "keys": 0,
+        "partition": u32::MAX, "keys": 0, "store": STORE.to_string(),
     });
     assert_eq!(*coverage, expected);
     assert_eq!(end["values"], 5);
+}
+
+#[tokio::test]
+async fn dump_has_the_logged_writes_as_if_they_were_applied() {
+    let keys = [b"a", b"b", b"c", b"d", b"e"];
+    for seed in 0..50u64 {
+        let draw = |step: u64| content_checksum(&(seed << 8 | step).to_le_bytes()) as usize;
+        let write_at = |seq: u64| match (keys[draw(seq) % keys.len()], draw(seq) / 8 % 4) {
+            (key, 0) => delete(key),
+            (key, 1) => put_if(key, b"only if new", if_absent(), 1),
+            (key, _) => put(key, &value(draw(seq) / 64 % 200_000, seq as u8)),
+        };
+        // Every fourth entry repeats the request before it.
+        let entry_at = |seq: u64| entry(seq, request(1, seq - u64::from(seq % 4 == 0), 1), &write_at(seq));
+        let entries: Vec<_> = (1..=12).map(entry_at).collect();
+        let (applied, logged) = entries.split_at(draw(0) % entries.len());
+        let (_dir, store) = new();
+        write(&store, vec![acceptor(P), log(P, entries.clone()), apply(P, applied.to_vec())]).await;
+        let before = dump_lines(&store, DumpScope::Node(node_of(8))).await;
+        write(&store, vec![apply(P, logged.to_vec())]).await;
+        assert!(before == dump_lines(&store, DumpScope::Node(node_of(8))).await, "seed {seed}");
+        assert_eq!((&before[0]["seq"], &before[0]["claim"]["epoch"]), (&json!(12), &json!(1)));
+    }
+}
+
+fn if_absent() -> Precondition {
+    Precondition { if_none_match: Some(EtagList::Any), ..Precondition::NONE }
+}
+
+pub(super) fn node_of(partitions: u32) -> NodeDump {
+    let cluster = DumpCluster { name: "shop".to_owned(), id: Some("a".to_owned()), partitions };
+    NodeDump { cluster, store: STORE, owned: [].into(), left_out: [].into() }
 }
 
 fn log_without_entries(partition: Partition) -> DiskOp {

@@ -375,7 +375,8 @@ async fn dump_of_a_running_store_equals_the_dump_of_a_stopped_one() {
         ReplicatedStore::open_with(dir.path(), identity.store(), options(), Arc::new(|_| {})).unwrap();
     let all = entries(60);
     write(&store, vec![acceptor(P), log(P, all.clone()), apply(P, all.clone())]).await;
-    write(&store, vec![acceptor(Q), log(Q, all[..1].to_vec())]).await;
+    write(&store, vec![acceptor(Q), DiskOp::Log { partition: Q, keep_through: 0, entries: Vec::new() }])
+        .await;
     let mut live = Vec::new();
     let mut dump = store.dump_live().await.unwrap();
     live.extend_from_slice(&dump.next().await.unwrap().unwrap());

@@ -5,10 +5,11 @@ use std::time::Duration;
 use ringway_node::PartitionStore as _;
 use ringway_node::Upload as _;
 
+use super::backups::node_of;
 use super::copies::{export, frames};
 use super::*;
 use crate::KvStore;
-use crate::dump::LiveDump;
+use crate::dump::{DumpScope, LiveDump};
 
 /// The number of values in a test.
 const VALUES: u8 = 20;
@@ -145,7 +146,7 @@ async fn partition_export_is_the_same_from_memory_and_from_a_temporary_file() {
 }
 
 #[tokio::test]
-async fn partition_dropped_during_a_dump_is_listed_without_its_values() {
+async fn partition_dropped_during_a_dump_is_listed_with_its_claim_and_not_covered() {
     let (_dir, store) = with_old_snapshots().await;
     let moved = vec![entry(1, None, &put(b"k", b"x"))];
     for partition in [Q, Partition(9)] {
@@ -155,15 +156,30 @@ async fn partition_dropped_during_a_dump_is_listed_without_its_values() {
         )
         .await;
     }
-    let complete = read_dump(store.dump_live().await.unwrap()).await;
-    let dump = store.dump_live().await.unwrap();
+    let dump = store.dump_scope(DumpScope::Node(node_of(16))).await.unwrap();
     write(&store, vec![DiskOp::Drop { partition: Q }]).await;
     flush(&store);
     let lines = read_dump(dump).await;
-    let (first, last) = (usize::from(VALUES) + 1, complete.len() - 2);
-    assert_eq!(lines[..first], complete[..first]);
-    assert_eq!(lines[first], r#"{"epoch":0,"keys":1,"partition":8,"seq":0,"value_bytes":0}"#);
-    assert_eq!(lines[first + 1..], complete[last..]);
+    let dropped: serde_json::Value = serde_json::from_str(&lines[usize::from(VALUES) + 1]).unwrap();
+    assert!(dropped["partition"] == Q.0 && dropped["seq"] == 0 && dropped["claim"].is_object(), "{dropped}");
+    assert!(lines.last().unwrap().contains(r#""covers":[[7,7],[9,9]]"#), "{:?}", lines.last());
+}
+
+#[tokio::test]
+async fn snapshot_that_waits_for_its_reader_on_a_full_disk_ends_when_the_file_grows() {
+    let (_dir, store) = with_old_snapshots().await;
+    flush(&store);
+    *store.shared.disk.faults.free_bytes.lock().unwrap() = Some(0);
+    let copy = store.export(P).await.unwrap();
+    let mut round = 0;
+    let write_until_ended = async || {
+        round += 1;
+        write_round(&store, round).await;
+        flush(&store);
+        !store.shared.is_exporting()
+    };
+    ringway_testkit::wait::until("the snapshot ends", write_until_ended).await;
+    assert_eq!(faults::read_to_end(copy).await.map(drop), Err(StoreError::DiskFull));
 }
 
 #[tokio::test]

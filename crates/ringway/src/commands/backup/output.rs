@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use ringway_kv::dump_format::{DumpCluster, FIRST_LINE_BEGIN, end_line};
+use ringway_kv::dump_format::{DumpCluster, DumpSource, FIRST_LINE_BEGIN, end_line};
 use tempfile::{SpooledTempFile, TempPath, spooled_tempfile_in};
 
 /// Largest part of a partition that waits in memory, in bytes. A larger partition waits in a temporary file.
@@ -92,7 +92,7 @@ impl BackupOutput {
 
     /// Writes the last lines, which say that the backup has every partition of `cluster`. Then gives the file its name.
     pub(super) fn finish(mut self, cluster: &DumpCluster) -> anyhow::Result<()> {
-        let mut lines = cluster.coverage_line(0..cluster.partitions);
+        let mut lines = cluster.coverage_line(DumpSource::Backup, 0..cluster.partitions);
         lines.extend(end_line(self.values));
         let problem = format!("{} cannot be written", self.name);
         self.write(&mut lines.as_slice()).and_then(|()| self.close()).context(problem)

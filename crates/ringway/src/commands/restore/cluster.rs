@@ -97,13 +97,10 @@ impl RestoreClient {
             stored = match (answer.status(), tag_of(&answer)) {
                 (StatusCode::PRECONDITION_FAILED, Some(tag)) => Stored::Tag(tag),
                 (StatusCode::PRECONDITION_FAILED, None) => Stored::Nothing,
-                (_, Some(tag)) if checksum(&tag) != Some(entry.checksum.as_str()) => {
-                    bail!(
-                        "{} was stored with another checksum than in the dump: the dump is damaged",
-                        name(entry)
-                    )
+                (_, Some(tag)) if checksum(&tag) == Some(entry.checksum.as_str()) => {
+                    return Ok(if is_new { Outcome::Written } else { Outcome::Replaced });
                 }
-                _ => return Ok(if is_new { Outcome::Written } else { Outcome::Replaced }),
+                (status, _) => return Err(self.no_store_error(entry, status)),
             };
         }
         bail!("other clients keep writing {}; stop them, and restore again", name(entry))
@@ -116,7 +113,21 @@ impl RestoreClient {
 
     async fn fetch_stored(&mut self, entry: &Entry) -> anyhow::Result<Stored> {
         let answer = self.send_with_retries(Method::HEAD, entry, None).await?;
-        Ok(tag_of(&answer).map_or(Stored::Nothing, Stored::Tag))
+        match (answer.status(), tag_of(&answer)) {
+            (StatusCode::NOT_FOUND, _) => Ok(Stored::Nothing),
+            (_, Some(tag)) => Ok(Stored::Tag(tag)),
+            (status, None) => Err(self.no_store_error(entry, status)),
+        }
+    }
+
+    /// The error for a response that does not prove that a store has the value.
+    fn no_store_error(&self, entry: &Entry, status: StatusCode) -> anyhow::Error {
+        anyhow::anyhow!(
+            "{} has responded with {status} for {}, but without the ETag of its value\n  next: name a storage node \
+             with --target, or a proxy that passes this path to the nodes and changes neither body nor ETag",
+            self.target.authority,
+            name(entry)
+        )
     }
 
     /// Sends a request, and repeats it after temporary errors.
@@ -225,4 +236,37 @@ fn problem_text(body: &[u8]) -> String {
     let text = |name: &str| document[name].as_str().map(str::to_owned);
     let problem = text("detail").or_else(|| text("title"));
     problem.unwrap_or_else(|| String::from_utf8_lossy(body).chars().take(200).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// Restores a value to a server that responds with 200 and these headers.
+    async fn restore_with(mode: Mode, headers: &'static str) -> anyhow::Result<Outcome> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let target = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
+        tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let response = format!("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n{headers}\r\n");
+            while stream.read(&mut [0; 1_024]).await.is_ok_and(|length| length > 0) {
+                stream.write_all(response.as_bytes()).await.unwrap();
+            }
+        });
+        let checksum = "0a".to_owned();
+        let entry = Entry { key: b"k".into(), value: Bytes::new(), content_type: String::new(), checksum };
+        RestoreClient::new(target, None, mode).restore(&entry).await
+    }
+
+    #[tokio::test]
+    async fn write_counts_only_with_the_etag_of_its_value() {
+        assert_eq!(restore_with(Mode::Keep, "etag: \"01-0a\"\r\n").await.unwrap(), Outcome::Written);
+        for (mode, headers) in [(Mode::Keep, ""), (Mode::Keep, "etag: \"5f-3c\"\r\n"), (Mode::Compare, "")] {
+            let error = restore_with(mode, headers).await.unwrap_err().to_string();
+            assert!(error.contains("without the ETag of its value"), "{mode:?}, {headers:?}: {error}");
+        }
+    }
 }

@@ -35,6 +35,21 @@ pub(super) enum DumpItem {
     Damaged(String),
 }
 
+/// A stream has the dump of a node. Its values would be written before a newer copy or the lack of a quorum is known.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the dump of a single node may lack acknowledged writes, and cannot be checked on standard input or a pipe\n  \
+     next: write the dumps of all nodes to files, and name them; or use `ringway kv backup`"
+)]
+pub(super) struct ReplicaInStream;
+
+/// What a restore does with a set of dumps that it cannot prove complete.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Gaps {
+    Refused,
+    Allowed,
+}
+
 /// The files with the dumps.
 pub(super) struct Dumps {
     files: Vec<PathBuf>,
@@ -87,9 +102,14 @@ impl Dumps {
     pub(super) fn read(
         &self,
         superseded: &BTreeSet<CopyPlace>,
+        gaps: Gaps,
         on_item: impl FnMut(DumpItem) -> anyhow::Result<()>,
     ) -> anyhow::Result<SetVerdict> {
-        self.read_all(&mut NewestItems { superseded, on_item })
+        let is_stream = self.bytes.is_none();
+        let takes_replicas = !is_stream || gaps == Gaps::Allowed;
+        let mut verdict = self.read_all(&mut NewestItems { superseded, takes_replicas, on_item })?;
+        verdict.has_read_all_copies = is_stream;
+        Ok(verdict)
     }
 
     fn read_all(&self, sink: &mut impl ItemSink) -> anyhow::Result<SetVerdict> {
@@ -119,10 +139,15 @@ impl ItemSink for NoItems {
     fn take(&mut self, _: DumpItem) -> anyhow::Result<()> {
         Ok(())
     }
+
+    fn admit_replica(&self) -> anyhow::Result<()> {
+        Ok(())
+    }
 }
 
 struct NewestItems<'s, F> {
     superseded: &'s BTreeSet<CopyPlace>,
+    takes_replicas: bool,
     on_item: F,
 }
 
@@ -133,6 +158,10 @@ impl<F: FnMut(DumpItem) -> anyhow::Result<()>> ItemSink for NewestItems<'_, F> {
 
     fn take(&mut self, item: DumpItem) -> anyhow::Result<()> {
         (self.on_item)(item)
+    }
+
+    fn admit_replica(&self) -> anyhow::Result<()> {
+        if self.takes_replicas { Ok(()) } else { Err(ReplicaInStream.into()) }
     }
 }
 

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use ringway_base::Rng;
-use ringway_kv::dump_format::{DumpCluster, end_line};
+use ringway_kv::dump_format::{
+    DumpClaim, DumpCluster, DumpSource, PartitionHead, end_line, key_check, value_check,
+};
+use ringway_topology::StoreId;
 
 use super::*;
 
@@ -17,7 +20,7 @@ fn restore(files: &[impl AsRef<[u8]>]) -> anyhow::Result<(SetVerdict, Vec<DumpIt
     let dumps = Dumps::open(&paths)?;
     let verdict = dumps.check()?.expect("files can be checked");
     let mut items = Vec::new();
-    dumps.read(&verdict.superseded, |item| {
+    dumps.read(&verdict.superseded, Gaps::Allowed, |item| {
         items.push(item);
         Ok(())
     })?;
@@ -28,8 +31,8 @@ fn read_items(dump: &str) -> anyhow::Result<Vec<DumpItem>> {
     Ok(restore(&[dump])?.1)
 }
 
-const VALUE: &str =
-    r#"{"bytes":2,"content_type":"a/b","etag":"\"01-0a\"","key_base64":"/g==","partition":3,"value":"hi"}"#;
+/// A line as 0.4.0 writes it.
+const VALUE: &str = r#"{"bytes":2,"content_type":"a/b","etag":"\"01-2a2300bbd7ea6e9a\"","key_base64":"/g==","partition":3,"value":"hi"}"#;
 
 #[test]
 fn dump_line_with_a_binary_key_is_decoded() {
@@ -38,7 +41,7 @@ fn dump_line_with_a_binary_key_is_decoded() {
     };
     assert_eq!(
         (entry.key.as_slice(), &*entry.value, entry.checksum.as_str()),
-        (&b"\xfe"[..], &b"hi"[..], "0a")
+        (&b"\xfe"[..], &b"hi"[..], "2a2300bbd7ea6e9a")
     );
     assert_eq!(entry.content_type, "a/b");
 }
@@ -116,7 +119,7 @@ fn standard_input_is_not_checked_in_advance_and_not_combined_with_files() {
 fn released_dump_of_a_larger_cluster_displaces_no_partition_of_a_backup() {
     let cluster = DumpCluster { name: "other".to_owned(), id: Some("b".to_owned()), partitions: 4 };
     let copies = BTreeMap::from([(0, 9), (3, 9)]);
-    let other = TestDump { cluster, copies, covered: BTreeSet::new(), form: Form::Released };
+    let other = TestDump { cluster, copies, covered: BTreeSet::new(), form: Form::Released, store: None };
     let (verdict, items) = restore(&[backup().text(), other.text()]).unwrap();
     assert_eq!((items.len(), verdict.unchecked.len()), (4, 1));
 }
@@ -124,7 +127,13 @@ fn released_dump_of_a_larger_cluster_displaces_no_partition_of_a_backup() {
 /// A whole backup of two partitions.
 fn backup() -> TestDump {
     let cluster = DumpCluster { name: "shop".to_owned(), id: Some("a".to_owned()), partitions: 2 };
-    TestDump { cluster, copies: BTreeMap::from([(0, 1), (1, 1)]), covered: [0, 1].into(), form: Form::Whole }
+    TestDump {
+        cluster,
+        copies: BTreeMap::from([(0, 1), (1, 1)]),
+        covered: [0, 1].into(),
+        form: Form::Whole,
+        store: None,
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -145,13 +154,30 @@ struct TestDump {
     copies: BTreeMap<u32, u64>,
     covered: BTreeSet<u32>,
     form: Form,
+    /// The store of the dumped node. `None` in a backup.
+    store: Option<StoreId>,
+}
+
+fn claim_of_three_stores() -> DumpClaim {
+    let owners = (1..=3).map(|store| StoreId(store).to_string()).collect();
+    DumpClaim { epoch: 1, end: (0, 0), owners, next_owners: None }
+}
+
+/// The dump of one of three nodes, whose two partitions end at this entry.
+fn node_dump(store: u128, seq: u64) -> String {
+    TestDump { store: Some(StoreId(store)), copies: BTreeMap::from([(0, seq), (1, seq)]), ..backup() }.text()
 }
 
 impl TestDump {
     fn generate(rng: &mut Rng, cluster: &DumpCluster, forms: &[Form]) -> Self {
         let form = forms[rng.index(forms.len())];
-        let mut dump =
-            Self { cluster: cluster.clone(), copies: BTreeMap::new(), covered: BTreeSet::new(), form };
+        let mut dump = Self {
+            cluster: cluster.clone(),
+            copies: BTreeMap::new(),
+            covered: BTreeSet::new(),
+            form,
+            store: None,
+        };
         let certain = rng.below(cluster.partitions.into()) as u32;
         for partition in 0..cluster.partitions {
             if partition == certain || rng.below(4) != 0 {
@@ -169,22 +195,46 @@ impl TestDump {
         format!("{:?}/{}/{partition}", self.cluster.id, self.cluster.partitions).replace('"', "")
     }
 
+    fn keys(&self) -> Vec<String> {
+        self.copies.keys().map(|partition| self.key(*partition)).collect()
+    }
+
     fn text(&self) -> String {
         let mut text = String::new();
         for (partition, seq) in &self.copies {
             if self.cluster.id.is_some() {
-                text += &format!("{{\"epoch\":1,\"keys\":1,\"partition\":{partition},\"seq\":{seq}}}\n");
+                let claim = self.store.map(|_| claim_of_three_stores());
+                let head = PartitionHead {
+                    partition: *partition,
+                    epoch: 1,
+                    seq: *seq,
+                    keys: 1,
+                    value_bytes: 1,
+                    claim,
+                };
+                text += str::from_utf8(&head.line()).unwrap();
             }
             let key = self.key(*partition);
-            text += &format!(
-                "{{\"bytes\":1,\"etag\":\"1-a\",\"key\":\"{key}\",\"partition\":{partition},\"value\":\"{seq}\"}}\n"
-            );
+            let value = seq.to_string();
+            let line = serde_json::json!({
+                "bytes": 1,
+                "check": key_check(key.as_bytes(), "a/b"),
+                "content_type": "a/b",
+                "etag": format!("1-{}", value_check(value.as_bytes())),
+                "key": key,
+                "partition": partition,
+                "value": value,
+            });
+            text += &format!("{line}\n");
         }
         if self.form != Form::FirstRelease {
             text.insert_str(1, "\"has_end\":true,");
         }
         if self.form == Form::Whole {
-            text += str::from_utf8(&self.cluster.coverage_line(self.covered.iter().copied())).unwrap();
+            let source =
+                self.store.map_or(DumpSource::Backup, |store| DumpSource::Node { store, left_out: 0 });
+            text +=
+                str::from_utf8(&self.cluster.coverage_line(source, self.covered.iter().copied())).unwrap();
         }
         if matches!(self.form, Form::Whole | Form::Released) {
             text += str::from_utf8(&end_line(self.copies.len() as u64)).unwrap();
@@ -259,7 +309,11 @@ fn generated_sets_lack_exactly_their_uncovered_partitions_and_give_the_newest_co
         missing.retain(|_, partitions| !partitions.is_empty());
         assert_eq!(verdict.missing, missing, "seed {seed}");
         let count = |forms: &[Form]| dumps.iter().filter(|dump| forms.contains(&dump.form)).count();
-        assert_eq!(verdict.gaps().len(), missing.len() + count(&[Form::Cut]), "seed {seed}");
+        let mut keys = BTreeSet::new();
+        let mut derived_keys = dumps.iter().filter(|dump| dump.cluster.id.is_none()).flat_map(TestDump::keys);
+        let is_ambiguous = derived_keys.any(|key| !keys.insert(key));
+        let gaps = missing.len() + count(&[Form::Cut]) + usize::from(is_ambiguous);
+        assert_eq!(verdict.gaps().len(), gaps, "seed {seed}");
         let has_released = count(&[Form::Released, Form::FirstRelease]) > 0;
         let warnings = usize::from(has_released) + usize::from(has_several_clusters);
         assert_eq!(verdict.warnings().len(), warnings, "seed {seed}");
@@ -284,10 +338,7 @@ fn generated_sets_lack_exactly_their_uncovered_partitions_and_give_the_newest_co
         }
         assert_eq!(restored, expected, "seed {seed}");
     }
-    assert!(
-        (100..400).contains(&complete_sets),
-        "both verdicts must be common: {complete_sets} are complete"
-    );
+    assert!((50..400).contains(&complete_sets), "both verdicts must be common: {complete_sets} are complete");
 }
 
 #[test]
@@ -296,4 +347,52 @@ fn whole_copy_is_preferred_to_a_newer_one_at_which_its_dump_breaks_off() {
     let cut = newer.split_inclusive('\n').next().unwrap().to_owned();
     let (_, items) = restore(&[cut, backup().text()]).unwrap();
     assert!(matches!(items.as_slice(), [DumpItem::Value(_), DumpItem::Value(_)]), "{items:?}");
+}
+
+fn values(items: &[DumpItem]) -> Vec<&[u8]> {
+    let values = items.iter().map(|item| match item {
+        DumpItem::Value(entry) => &*entry.value,
+        DumpItem::Damaged(why) => panic!("{why}"),
+    });
+    values.collect()
+}
+
+#[test]
+fn dumps_of_single_nodes_need_a_quorum_of_different_stores() {
+    let gaps = |files: &[String]| restore(files).unwrap().0.gaps();
+    assert!(
+        gaps(&[node_dump(1, 1)])[0].contains("2 of the 2 partitions of cluster shop have dumps of fewer")
+    );
+    assert_eq!(gaps(&[node_dump(1, 1), node_dump(1, 2)]).len(), 1, "one node, dumped twice");
+    assert_eq!(gaps(&[node_dump(1, 1), node_dump(4, 1)]).len(), 1, "the second node is no owner");
+    assert_eq!(gaps(&[node_dump(1, 1), backup().text()]), [""; 0]);
+    let (verdict, items) = restore(&[node_dump(1, 1), node_dump(3, 2)]).unwrap();
+    assert_eq!((verdict.gaps().len(), values(&items)), (0, vec![&b"2"[..], b"2"]));
+}
+
+#[test]
+fn intact_copy_replaces_an_equally_new_one_with_a_changed_value() {
+    let changed = node_dump(1, 2).replace(r#""value":"2""#, r#""value":"9""#);
+    let (verdict, items) = restore(&[changed, node_dump(2, 2)]).unwrap();
+    assert_eq!((verdict.gaps().len(), values(&items)), (0, vec![&b"2"[..], b"2"]));
+}
+
+#[test]
+fn dump_with_any_character_changed_gives_no_wrong_value_and_all_values_or_an_error() {
+    for files in [vec![backup().text()], vec![node_dump(1, 2), node_dump(2, 1)]] {
+        let (_, expected) = restore(&files).unwrap();
+        for (index, change) in (0..files[0].len()).flat_map(|index| [(index, 1), (index, 2)]) {
+            let mut changed: Vec<Vec<u8>> = files.iter().map(|file| file.clone().into()).collect();
+            changed[0][index] ^= change;
+            let context = String::from_utf8_lossy(&changed[0]).into_owned();
+            let Ok((verdict, items)) = restore(&changed) else { continue };
+            if !verdict.gaps().is_empty() {
+                continue;
+            }
+            let is_damage = |item: &DumpItem| matches!(item, DumpItem::Damaged(_));
+            assert!(items.iter().all(|item| is_damage(item) || expected.contains(item)), "{context}");
+            let has_all = expected.iter().all(|item| items.contains(item));
+            assert!(has_all || items.iter().any(is_damage), "{context}");
+        }
+    }
 }

@@ -6,6 +6,7 @@
 mod cluster;
 mod coverage;
 mod dumps;
+mod quorum;
 mod reader;
 
 use std::collections::BTreeSet;
@@ -17,15 +18,15 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use ringway_admin::text::{bytes, first_ranges};
+use ringway_admin::text::bytes;
 use ringway_backends::ClientTls;
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
 
 use self::cluster::{Mode, Outcome, RestoreClient};
-use self::coverage::{CopyPlace, SetVerdict};
-use self::dumps::{DumpItem, Dumps, Entry};
+use self::coverage::{CopyPlace, PartitionsByCluster, SetVerdict};
+use self::dumps::{DumpItem, Dumps, Entry, Gaps, ReplicaInStream};
 use crate::cli::RestoreArgs;
 use crate::commands::{print, print_json};
 use crate::exit::{self, Failure};
@@ -60,6 +61,8 @@ struct RestoreSummary {
     damages: Vec<String>,
     /// Partitions that no dump has.
     missing_partitions: u64,
+    /// Partitions whose dumps are from too few of their owners.
+    partitions_without_quorum: u64,
     /// Dumps that do not say what they cover.
     unchecked_dumps: u64,
 }
@@ -97,7 +100,9 @@ impl RestoreSummary {
     }
 
     fn count_gaps(&mut self, verdict: &SetVerdict) {
-        self.missing_partitions = verdict.missing.values().map(|partitions| partitions.len() as u64).sum();
+        let count = |found: &PartitionsByCluster| found.values().map(|list| list.len() as u64).sum();
+        self.missing_partitions = count(&verdict.missing);
+        self.partitions_without_quorum = count(&verdict.without_quorum);
         self.unchecked_dumps = verdict.unchecked.len() as u64;
         for gap in verdict.gaps() {
             self.damage(gap);
@@ -172,6 +177,9 @@ pub(crate) async fn run(args: &RestoreArgs) -> Result<ExitCode, Failure> {
     };
     let summary = lock_summary(&summary).clone();
     if let Err(error) = restored {
+        if error.is::<ReplicaInStream>() && summary.written + summary.replaced == 0 {
+            return Err(Failure::from(error).of_input());
+        }
         log::write_text(summary.render());
         return Err(error
             .context("the restore is incomplete; written values stay, and the same command continues")
@@ -273,8 +281,9 @@ async fn restore(
     drop(entry_receiver);
     let (summary, runtime) = (Arc::clone(summary), tokio::runtime::Handle::current());
     let memory_permits = Arc::new(Semaphore::new(IN_FLIGHT_BYTES));
+    let gaps = if args.incomplete { Gaps::Allowed } else { Gaps::Refused };
     tasks.spawn_blocking(move || {
-        let verdict = dumps.read(&superseded, |item| {
+        let verdict = dumps.read(&superseded, gaps, |item| {
             match item {
                 DumpItem::Damaged(why) => lock_summary(&summary).damage(why),
                 DumpItem::Value(entry) => {
@@ -290,7 +299,7 @@ async fn restore(
         })?;
         lock_summary(&summary).count_gaps(&verdict);
         if dumps.bytes.is_none() {
-            warn_after_stream(&verdict);
+            warn(&verdict);
         }
         Ok(())
     });
@@ -298,18 +307,6 @@ async fn restore(
         result??;
     }
     Ok(())
-}
-
-/// Warns of what is known only at the end of standard input or a pipe.
-fn warn_after_stream(verdict: &SetVerdict) {
-    warn(verdict);
-    if !verdict.differing.is_empty() {
-        log::write_line(format_args!(
-            "warning: the input has older and newer copies of partitions {}, and all were read, so old or deleted \
-             values may have returned. Restore from files, where only the newest copy counts",
-            first_ranges(verdict.differing.iter().copied())
-        ));
-    }
 }
 
 fn warn(verdict: &SetVerdict) {

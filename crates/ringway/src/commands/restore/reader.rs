@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use anyhow::{Context, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use ringway_kv::dump_format::DumpCluster;
+use ringway_admin::percent_encode;
+use ringway_kv::dump_format::{DumpClaim, DumpCluster, PartitionHead, key_check, value_check};
 use ringway_topology::PartitionCount;
 use serde::Deserialize;
 
-use super::coverage::{CopyPlace, Coverage, DumpSummary, PartitionCopy};
+use super::coverage::{CopyPlace, Coverage, DumpOrigin, DumpSummary, PartitionCopy};
 use super::dumps::{DumpItem, Entry, checksum};
 
 /// Editors on Windows put these bytes before UTF-8.
@@ -31,6 +32,10 @@ struct Line {
     epoch: Option<u64>,
     seq: Option<u64>,
     keys: Option<u64>,
+    value_bytes: Option<u64>,
+    claim: Option<DumpClaim>,
+    /// The checksum of a partition's line, or of a value's key and content type. Dumps of 0.4.0 have none.
+    check: Option<String>,
     key: Option<String>,
     key_base64: Option<String>,
     value: Option<String>,
@@ -43,11 +48,14 @@ struct Line {
     /// In the first line: the dump has an end line. Dumps of earlier versions have none.
     #[serde(default)]
     has_end: bool,
-    /// The line before the end line has this field and the next three.
+    /// The line before the end line has this field and the next five.
     covers: Option<Vec<[u32; 2]>>,
     cluster: Option<String>,
     cluster_id: Option<String>,
     partitions: Option<u32>,
+    store: Option<String>,
+    #[serde(default)]
+    backup: bool,
     /// This is the end line. `values` is the number of lines with a key.
     #[serde(default)]
     end: bool,
@@ -60,6 +68,9 @@ pub(super) trait ItemSink {
     fn wants(&self, copy: Option<CopyPlace>) -> bool;
 
     fn take(&mut self, item: DumpItem) -> anyhow::Result<()>;
+
+    /// Is called before the values of a copy that has only one of several owners behind it.
+    fn admit_replica(&self) -> anyhow::Result<()>;
 }
 
 /// Reads a file to its end, and returns what its dumps contain. `file` is its index, and `read` counts the bytes.
@@ -117,6 +128,7 @@ struct OpenCopy {
     copy: PartitionCopy,
     announced_keys: u64,
     received_keys: u64,
+    has_damaged_value: bool,
 }
 
 impl<S: ItemSink> FileReader<'_, S> {
@@ -157,26 +169,33 @@ impl<S: ItemSink> FileReader<'_, S> {
     }
 
     fn read_value(&mut self, line: Line) -> anyhow::Result<()> {
+        let partition = line.partition;
+        let entry = verified_entry(line);
         let dump = self.open_dump();
         dump.values += 1;
         let mut place = None;
         if let Some(open) = &mut dump.copy
-            && line.partition.is_none_or(|partition| partition == open.copy.partition)
+            && partition.is_none_or(|partition| partition == open.copy.partition)
         {
             open.received_keys += 1;
+            open.has_damaged_value |= entry.is_err();
             place = Some(open.copy.place);
+        } else {
+            dump.summary.derived_partitions.extend(partition);
         }
         if !self.sink.wants(place) {
             return Ok(());
         }
-        let item = value(line).unwrap_or_else(|why| DumpItem::Damaged(format!("{}: {why}", self.location())));
-        self.sink.take(item)
+        match entry {
+            Ok(entry) => self.sink.take(DumpItem::Value(entry)),
+            Err(why) => self.sink.take(DumpItem::Damaged(format!("{}: {why}", self.location()))),
+        }
     }
 
     fn read_partition(&mut self, line: Line) -> anyhow::Result<()> {
         let place = self.place;
         let position = (line.epoch.unwrap_or(0), line.seq.unwrap_or(0));
-        let copy = |partition| PartitionCopy { place, partition, position, is_whole: false };
+        let copy = |partition| PartitionCopy { place, partition, position, is_whole: false, claim: None };
         match line {
             // A partition whose state is damaged has no values.
             Line { partition: Some(partition), corrupt: Some(why), .. } => {
@@ -187,9 +206,24 @@ impl<S: ItemSink> FileReader<'_, S> {
                     format!("{location}: the partition was damaged when it was dumped: {why}"),
                 )
             }
-            Line { partition: Some(partition), keys: Some(announced_keys), .. } => {
-                self.open_dump().copy =
-                    Some(OpenCopy { copy: copy(partition), announced_keys, received_keys: 0 });
+            Line { partition: Some(partition), keys: Some(keys), value_bytes, claim, check, .. } => {
+                let (epoch, seq) = position;
+                let value_bytes = value_bytes.unwrap_or(0);
+                let head = PartitionHead { partition, epoch, seq, keys, value_bytes, claim };
+                if check.is_some_and(|check| check != head.check()) {
+                    let location = self.location();
+                    self.open_dump().summary.damaged_line.get_or_insert(location);
+                    return Ok(());
+                }
+                if head.claim.as_ref().is_some_and(|claim| claim.owners.len() > 1) {
+                    self.sink.admit_replica()?;
+                }
+                self.open_dump().copy = Some(OpenCopy {
+                    copy: PartitionCopy { claim: head.claim, ..copy(partition) },
+                    announced_keys: keys,
+                    received_keys: 0,
+                    has_damaged_value: false,
+                });
                 Ok(())
             }
             _ => bail!("{} is no line of a dump", self.location()),
@@ -214,18 +248,19 @@ impl<S: ItemSink> FileReader<'_, S> {
 
     fn end_copy(&mut self) -> anyhow::Result<()> {
         let dump = self.open_dump();
-        let Some(OpenCopy { mut copy, announced_keys, received_keys }) = dump.copy.take() else {
+        let Some(OpenCopy { mut copy, announced_keys, received_keys, has_damaged_value }) = dump.copy.take()
+        else {
             return Ok(());
         };
-        copy.is_whole = received_keys == announced_keys;
+        copy.is_whole = received_keys == announced_keys && !has_damaged_value;
+        let PartitionCopy { partition, place, .. } = copy;
         dump.summary.copies.push(copy);
-        if copy.is_whole {
+        if received_keys == announced_keys {
             return Ok(());
         }
-        let partition = copy.partition;
         let damage =
             format!("partition {partition}: {announced_keys} keys were to follow, and {received_keys} did");
-        self.report(Some(copy.place), damage)
+        self.report(Some(place), damage)
     }
 
     /// Ends a dump that has had no end line. Only dumps of earlier versions are whole without one.
@@ -276,13 +311,19 @@ fn coverage(line: Line) -> Option<Coverage> {
     if !ranges.iter().all(|[first, last]| first <= last && *last < partitions) {
         return None;
     }
-    Some(Coverage { cluster: DumpCluster { name: line.cluster?, id: line.cluster_id, partitions }, ranges })
+    let origin = match line.store {
+        Some(store) => DumpOrigin::Node { store },
+        None if line.backup => DumpOrigin::Backup,
+        None => DumpOrigin::Unknown,
+    };
+    let cluster = DumpCluster { name: line.cluster?, id: line.cluster_id, partitions };
+    Some(Coverage { cluster, origin, ranges })
 }
 
-/// Parses a value's line.
+/// Parses a value's line, and verifies its checksums.
 ///
 /// *Errors*: the value cannot be restored; the message says why.
-fn value(line: Line) -> Result<DumpItem, String> {
+fn verified_entry(line: Line) -> Result<Entry, String> {
     if let Some(why) = line.corrupt {
         return Err(format!("the value was damaged when it was dumped: {why}"));
     }
@@ -297,5 +338,11 @@ fn value(line: Line) -> Result<DumpItem, String> {
         return Err("the value's length differs from `bytes`".to_owned());
     }
     let checksum = line.etag.as_deref().and_then(checksum).ok_or("the line has no entity tag")?.to_owned();
-    Ok(DumpItem::Value(Entry { key, value: value.into(), content_type: line.content_type, checksum }))
+    if checksum != value_check(&value) {
+        return Err(format!("the value of {} does not match its checksum", percent_encode(&key)));
+    }
+    if line.check.is_some_and(|check| check != key_check(&key, &line.content_type)) {
+        return Err(format!("the key {} or its content type does not match `check`", percent_encode(&key)));
+    }
+    Ok(Entry { key, value: value.into(), content_type: line.content_type, checksum })
 }
