@@ -59,8 +59,16 @@ impl FailingDisk {
         );
     }
 
+    /// Some kernels refuse to read the blocks of a failed write until the file system is mounted again. A direct read
+    /// shows that, and leaves the page cache as it is.
     fn heal(&self) {
-        self.shell("rm back/filler");
+        self.shell(
+            "rm back/filler
+             if ! dd if=mnt/data/kv.redb iflag=direct bs=4096 of=/dev/null status=none; then
+                 umount mnt
+                 mount -o nodiscard $(cat device) mnt
+             fi",
+        );
     }
 
     /// Drops the data directory's cached pages, as a power cut does.
