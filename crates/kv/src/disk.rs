@@ -162,12 +162,16 @@ impl Disk {
 
     /// Records the store's keys and values.
     pub(crate) fn set_totals(&self, totals: &Totals) {
-        self.facts().present.live_bytes = live_bytes(totals);
+        let mut facts = self.facts();
+        facts.present.live_bytes = live_bytes(totals);
+        facts.peak_live_bytes = facts.peak_live_bytes.max(facts.present.live_bytes);
     }
 
     /// Records the footprint after the last compaction.
     pub(crate) fn set_compacted(&self, footprint: Footprint) {
-        self.facts().compacted = footprint;
+        let mut facts = self.facts();
+        facts.compacted = footprint;
+        facts.peak_live_bytes = facts.present.live_bytes;
     }
 
     /// Runs a compaction whose writes fail before they take the second half of the reserve. On a file system that copies on

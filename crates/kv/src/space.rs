@@ -56,6 +56,8 @@ pub(crate) struct SpaceFacts {
     pub(crate) present: Footprint,
     /// The footprint at the end of the last compaction. Zero before the first one.
     pub(crate) compacted: Footprint,
+    /// The most live data since that compaction, or since the start.
+    pub(crate) peak_live_bytes: u64,
 }
 
 impl SpaceFacts {
@@ -83,15 +85,17 @@ impl SpaceFacts {
 
     /// The part of the file that no compaction returns, such as the rest of a value's last page.
     ///
-    /// It shrinks with the data, and does not grow with it: new values may fit their pages better. So a wrong estimate
-    /// costs one compaction, which corrects it, and leaves no space unused.
+    /// It is what the last compaction has left, or less if more data has fitted the file since. It shrinks with the data,
+    /// and never grows: new values may fit their pages better. So deleted values always count as unused.
     fn overhead_bytes(&self) -> u64 {
-        let Footprint { database_bytes, live_bytes } = self.compacted;
-        let overhead_bytes = database_bytes.saturating_sub(live_bytes);
-        if self.present.live_bytes >= live_bytes {
+        let Footprint { database_bytes, live_bytes } = self.present;
+        let left_bytes = self.compacted.database_bytes.saturating_sub(self.compacted.live_bytes);
+        let peak_bytes = self.peak_live_bytes.max(self.compacted.live_bytes).max(live_bytes);
+        let overhead_bytes = left_bytes.min(database_bytes.saturating_sub(peak_bytes));
+        if live_bytes == peak_bytes {
             return overhead_bytes;
         }
-        let kept_share = self.present.live_bytes as f64 / live_bytes as f64;
+        let kept_share = live_bytes as f64 / peak_bytes as f64;
         (overhead_bytes as f64 * kept_share) as u64
     }
 }
@@ -115,7 +119,7 @@ mod tests {
 
     fn judge(spare_mb: u64, present: Footprint, compacted: Footprint) -> DiskSpace {
         let free_bytes = (64 + spare_mb) * MB;
-        SpaceFacts { free_bytes_min: 64 * MB, missing_ballast_bytes: 0, free_bytes, present, compacted }
+        SpaceFacts { free_bytes_min: 64 * MB, free_bytes, present, compacted, ..SpaceFacts::default() }
             .judge()
     }
 
@@ -164,6 +168,22 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn deletes_count_as_unused_whatever_the_last_compaction_has_left(
+            compacted_live_mb in 0..=1_000u64,
+            peak_mb in 100..=1_000u64,
+            deleted_mb in 32..100u64,
+        ) {
+            let facts = SpaceFacts {
+                free_bytes_min: 64 * MB,
+                present: footprint(1_000, peak_mb - deleted_mb),
+                compacted: footprint(1_000, compacted_live_mb),
+                peak_live_bytes: peak_mb * MB,
+                ..SpaceFacts::default()
+            };
+            prop_assert!(facts.judge().is_compaction_due);
+        }
+
         /// A value takes at most twice its size in pages.
         #[test]
         fn full_store_is_compacted_if_its_file_is_more_than_twice_its_data(

@@ -63,7 +63,8 @@ async fn dump_has_the_logged_writes_as_if_they_were_applied() {
             (key, _) => put(key, &value(draw(seq) / 64 % 200_000, seq as u8)),
         };
         // Every fourth entry repeats the request before it.
-        let entry_at = |seq: u64| entry(seq, request(1, seq - u64::from(seq % 4 == 0), 1), &write_at(seq));
+        let entry_at =
+            |seq: u64| entry(seq, request(1, seq - u64::from(seq.is_multiple_of(4)), 1), &write_at(seq));
         let entries: Vec<_> = (1..=12).map(entry_at).collect();
         let (applied, logged) = entries.split_at(draw(0) % entries.len());
         let (_dir, store) = new();
