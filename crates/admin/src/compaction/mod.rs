@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use ringway_control::Impairment;
 use ringway_kv::DiskSpace;
 use ringway_member::clock::Clock;
 use ringway_node::{CompactionStage, OwnerHandle, StoreError};
@@ -49,16 +50,23 @@ pub(super) fn disk_view(sources: &AdminSources, node: &NodeSources) -> Option<Di
 
 /// Compacts the store whenever that is due.
 ///
-/// A node with a full disk takes no writes anyway, so it waits only for the turn. Any other node waits until no request
-/// depends on it.
+/// A node that has refused values since then waits only for the turn. Any other node waits until no request depends on
+/// it.
 pub(super) async fn compact_when_due(state: Arc<AdminState>) {
     let sources = &state.sources;
     let Some(node) = &sources.store else { return };
     let mut next_look_at = Duration::ZERO;
+    let mut has_refused = false;
     loop {
         tokio::time::sleep(CHECK_PERIOD).await;
-        let Some(space) = node.store.disk_space().filter(|space| space.is_compaction_due) else { continue };
-        let order = CompactionOrder { force: space.is_full };
+        let Some(space) = node.store.disk_space().filter(|space| space.is_compaction_due) else {
+            has_refused = false;
+            continue;
+        };
+        // Large values may not fit although the disk is not full, and then the node is full only for moments.
+        let impairment = node.owner.as_ref().and_then(|owner| *owner.impaired().borrow());
+        has_refused |= space.is_full || impairment == Some(Impairment::DiskFull);
+        let order = CompactionOrder { force: has_refused };
         if state.draining.load(Ordering::Relaxed) || (!order.force && Clock::now() < next_look_at) {
             continue;
         }

@@ -196,6 +196,16 @@ fn impaired_node(node: &NodeView) -> Option<Finding> {
             let fault = format!("the disk of {id} is full: it takes no values and no copies");
             Finding::warning(Code::DiskFull, subject, fault, MAKE_SPACE)
         }
+        // A problem, so that `status --wait` does not let an operator stop a second node.
+        "compacting" => {
+            let (fault, remedy) = Impairment::Compacting.words();
+            Finding::problem(
+                Code::NodeImpaired,
+                subject,
+                format!("{id} counts in no quorum: {fault}"),
+                remedy,
+            )
+        }
         name => {
             let (fault, remedy) = Impairment::named(name)?.words();
             Finding::warning(

@@ -158,6 +158,15 @@ fn nearly_full_disk_is_a_warning_in_both_kinds_of_ownership() {
 }
 
 #[test]
+fn compacting_node_is_a_problem_so_that_no_second_node_is_stopped() {
+    let mut map = MapView { nodes: ["n1", "n2", "n3"].map(node).into(), ..map() };
+    map.nodes[1].impaired = Some("compacting".to_owned());
+    let findings = of_reports(&NodeReports::default(), &[], &map);
+    let finding = findings.iter().find(|finding| finding.code == Code::NodeImpaired).unwrap();
+    assert!(!finding.is_warning() && finding.fault.starts_with("n2 counts in no quorum"), "{finding:?}");
+}
+
+#[test]
 fn node_with_a_data_disk_unknown_to_the_cluster_is_reported() {
     let map = MapView { nodes: ["n1", "n2", "n3", "n4"].map(node).into(), ..map() };
     let report = |store: &str| HereView { store: Some(store.to_owned()), ..HereView::default() };
