@@ -148,5 +148,8 @@ fn backup_of_a_derived_cluster_needs_every_node() {
     let failed = run(&["kv", "backup", "-", "--admin", &admin, "--timeout", "0s"]);
     assert_outcome(&failed, 1, "at node n2");
     assert_outcome(&restore(&cluster, str::from_utf8(&failed.stdout).unwrap(), &[]), 2, "was cut short");
-    assert_outcome(&dump_directory(&cluster.nodes[1].data_dir), 0, "a restore cannot check");
+    let of_directory = dump_directory(&cluster.nodes[1].data_dir);
+    assert_outcome(&of_directory, 0, "a restore cannot check");
+    let refused = restore(&cluster, str::from_utf8(&of_directory.stdout).unwrap(), &[]);
+    assert_outcome(&refused, 2, "does not say which partitions its node owns");
 }

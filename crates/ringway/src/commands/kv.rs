@@ -65,7 +65,7 @@ pub(crate) fn dump(dir: &Path) -> Result<ExitCode, Failure> {
     if DumpCluster::of_directory(dir)?.is_none() {
         log::write_line(format_args!(
             "warning: {} does not record which partitions its node owns, of how many, so a restore cannot check \
-             that this dump is part of a complete set. Dump every node, or use `ringway kv backup`",
+             that this dump is part of a complete set. It then needs --incomplete; `ringway kv backup` does not",
             dir.display()
         ));
     }

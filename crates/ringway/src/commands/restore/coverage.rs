@@ -23,6 +23,8 @@ pub(super) struct DumpSummary {
     pub(super) copies: Vec<PartitionCopy>,
     /// The partitions of derived ownership that have values.
     pub(super) derived_partitions: BTreeSet<u32>,
+    /// Whether values have the field `check`, which 0.4.0 and earlier do not write.
+    pub(super) has_checks: bool,
     /// The first line of a partition that does not match its checksum.
     pub(super) damaged_line: Option<String>,
 }
@@ -86,7 +88,9 @@ pub(super) struct SetVerdict {
     damaged_lines: Vec<String>,
     /// The names of the dumps of claimed ownership that may be backups, or may be of a node that lags.
     of_unknown_origin: Vec<String>,
-    /// The names of the whole dumps that do not say what they cover.
+    /// The names of the whole dumps whose directories do not record what their nodes own.
+    unprovable: Vec<String>,
+    /// The names of the whole dumps of earlier versions that do not say what they cover.
     pub(super) unchecked: Vec<String>,
     pub(super) clusters: BTreeSet<DumpCluster>,
     /// The copies that are not restored, because another copy of their partition is at least as new.
@@ -103,6 +107,7 @@ impl SetVerdict {
         for dump in dumps {
             match &dump.coverage {
                 _ if dump.is_cut => verdict.cut.push(dump.name.clone()),
+                None if dump.has_checks => verdict.unprovable.push(dump.name.clone()),
                 None => verdict.unchecked.push(dump.name.clone()),
                 Some(Coverage { origin: DumpOrigin::Unknown, cluster, .. }) if cluster.id.is_some() => {
                     verdict.of_unknown_origin.push(dump.name.clone());
@@ -170,6 +175,12 @@ impl SetVerdict {
                 first_ranges(self.differing.iter().copied())
             ));
         }
+        gaps.extend(self.unprovable.iter().map(|name| {
+            format!(
+                "{name} does not say which partitions its node owns, so values may be missing or old: start the \
+                 nodes, and use `ringway kv backup`"
+            )
+        }));
         gaps.extend(self.damaged_lines.iter().map(|line| format!("{line} does not match its checksum")));
         gaps
     }
@@ -181,8 +192,8 @@ impl SetVerdict {
             let others =
                 if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
             warnings.push(format!(
-                "{first}{others} cannot be checked for missing partitions: a dump of an earlier version, or of some \
-                 stopped nodes, does not say what it covers. Make sure that you have a dump of every node"
+                "{first}{others} cannot be checked for missing partitions: a dump of an earlier version may \
+                 not say what it covers. Make sure that you have a dump of every node"
             ));
         }
         if let Some(name) = self.of_unknown_origin.first() {

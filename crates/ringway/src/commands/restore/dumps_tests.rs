@@ -216,7 +216,7 @@ impl TestDump {
             }
             let key = self.key(*partition);
             let value = seq.to_string();
-            let line = serde_json::json!({
+            let mut line = serde_json::json!({
                 "bytes": 1,
                 "check": key_check(key.as_bytes(), "a/b"),
                 "content_type": "a/b",
@@ -225,6 +225,9 @@ impl TestDump {
                 "partition": partition,
                 "value": value,
             });
+            if matches!(self.form, Form::Released | Form::FirstRelease) {
+                line.as_object_mut().unwrap().remove("check");
+            }
             text += &format!("{line}\n");
         }
         if self.form != Form::FirstRelease {

@@ -170,8 +170,10 @@ impl<S: ItemSink> FileReader<'_, S> {
 
     fn read_value(&mut self, line: Line) -> anyhow::Result<()> {
         let partition = line.partition;
+        let has_check = line.check.is_some();
         let entry = verified_entry(line);
         let dump = self.open_dump();
+        dump.summary.has_checks |= has_check;
         dump.values += 1;
         let mut place = None;
         if let Some(open) = &mut dump.copy
