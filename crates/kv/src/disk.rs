@@ -167,10 +167,18 @@ impl Disk {
         facts.peak_live_bytes = facts.peak_live_bytes.max(facts.present.live_bytes);
     }
 
+    /// Records at least the size of data that was deleted or replaced.
+    pub(crate) fn count_removed(&self, bytes: u64) {
+        let mut facts = self.facts();
+        facts.removed_bytes = facts.removed_bytes.saturating_add(bytes);
+    }
+
     /// Records the footprint after the last compaction.
     pub(crate) fn set_compacted(&self, footprint: Footprint) {
         let mut facts = self.facts();
         facts.compacted = footprint;
+        // Deletes that the database had not received are still to be returned.
+        facts.removed_bytes = footprint.live_bytes.saturating_sub(facts.present.live_bytes);
         facts.peak_live_bytes = facts.present.live_bytes;
     }
 

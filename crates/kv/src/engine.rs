@@ -207,6 +207,8 @@ impl Engine {
         let totals = engine.read_or_create_meta(store)?;
         write_marker(dir)?;
         engine.disk.set_compacted(engine.read_at_start(read_footprint)?.unwrap_or_default());
+        // What earlier processes have removed is unknown.
+        engine.disk.count_removed(engine.disk.database_bytes());
         // Only a file that has opened may be extended: the new length would hide that a file was cut short.
         engine.close_and_open(&mut engine.database.write().unwrap_or_else(PoisonError::into_inner))?;
         Ok((engine, totals))

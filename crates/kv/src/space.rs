@@ -3,7 +3,8 @@
 //! Only the free space of the file system counts: a store takes values while its reserve is free. The database file keeps
 //! the pages of deleted values, and a compaction returns them. A compaction is due when space is low, and the file's unused
 //! part is larger than the spare space. The unused part is the file, less the live data and the overhead that the last
-//! compaction left. Until a due compaction has run, values may use a third of the reserve: most of them reuse free pages.
+//! compaction left. It is at most twice what has been removed since. Until a due compaction has run, values may use a
+//! third of the reserve: most of them reuse free pages.
 
 use crate::record::Totals;
 
@@ -16,7 +17,7 @@ const UNUSED_BYTES_MIN: u64 = 4 << 20;
 /// While a compaction is due, values may use one in this many parts of `free_bytes_min`.
 const BORROWED_PARTS: u64 = 3;
 /// Approximate size of a key and the head of its value, in bytes.
-const ROW_BYTES: u64 = 64;
+pub(crate) const ROW_BYTES: u64 = 64;
 
 /// The disk space of a store, as of at most a few seconds ago.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,6 +59,8 @@ pub(crate) struct SpaceFacts {
     pub(crate) compacted: Footprint,
     /// The most live data since that compaction, or since the start.
     pub(crate) peak_live_bytes: u64,
+    /// At least the size of the data that was deleted or replaced since that compaction.
+    pub(crate) removed_bytes: u64,
 }
 
 impl SpaceFacts {
@@ -66,6 +69,8 @@ impl SpaceFacts {
         let reserve_bytes = self.free_bytes_min.saturating_add(self.missing_ballast_bytes);
         let spare_bytes = self.free_bytes.saturating_sub(reserve_bytes);
         let unused_bytes = database_bytes.saturating_sub(live_bytes).saturating_sub(self.overhead_bytes());
+        // A value takes at most twice its size in pages.
+        let unused_bytes = unused_bytes.min(self.removed_bytes.saturating_mul(2));
         let is_low = spare_bytes < self.free_bytes_min.max(database_bytes / LOW_GROWTH_PARTS);
         let worthwhile_bytes = UNUSED_BYTES_MIN.max(database_bytes / UNUSED_PARTS_MAX);
         let is_compaction_due = is_low && unused_bytes >= worthwhile_bytes.max(spare_bytes);
@@ -113,14 +118,25 @@ mod tests {
 
     const MB: u64 = 1_000_000;
 
+    /// The facts of a store from which any amount may have been removed.
+    fn churned() -> SpaceFacts {
+        SpaceFacts { removed_bytes: u64::MAX, ..SpaceFacts::default() }
+    }
+
+    #[test]
+    fn store_that_has_only_grown_is_not_compacted() {
+        let facts = SpaceFacts { free_bytes_min: 64 * MB, present: footprint(1_000, 500), ..churned() };
+        assert!(facts.judge().is_compaction_due);
+        assert!(!SpaceFacts { removed_bytes: 15 * MB, ..facts }.judge().is_compaction_due);
+    }
+
     fn footprint(database_mb: u64, live_mb: u64) -> Footprint {
         Footprint { database_bytes: database_mb * MB, live_bytes: live_mb * MB }
     }
 
     fn judge(spare_mb: u64, present: Footprint, compacted: Footprint) -> DiskSpace {
         let free_bytes = (64 + spare_mb) * MB;
-        SpaceFacts { free_bytes_min: 64 * MB, free_bytes, present, compacted, ..SpaceFacts::default() }
-            .judge()
+        SpaceFacts { free_bytes_min: 64 * MB, free_bytes, present, compacted, ..churned() }.judge()
     }
 
     #[test]
@@ -151,7 +167,7 @@ mod tests {
 
     #[test]
     fn released_ballast_is_part_of_the_reserve() {
-        let facts = SpaceFacts { free_bytes_min: 64 * MB, free_bytes: 80 * MB, ..SpaceFacts::default() };
+        let facts = SpaceFacts { free_bytes_min: 64 * MB, free_bytes: 80 * MB, ..churned() };
         assert!(!facts.judge().is_full);
         assert!(SpaceFacts { missing_ballast_bytes: 32 * MB, ..facts }.judge().is_full);
     }
@@ -160,7 +176,7 @@ mod tests {
     fn values_use_a_third_of_the_reserve_only_while_a_compaction_is_due() {
         let is_full = |free_mb, live_mb| {
             let present = footprint(1_000, live_mb);
-            let facts = SpaceFacts { free_bytes_min: 60 * MB, present, ..SpaceFacts::default() };
+            let facts = SpaceFacts { free_bytes_min: 60 * MB, present, ..churned() };
             SpaceFacts { free_bytes: free_mb * MB, ..facts }.judge().is_full
         };
         assert!(!is_full(60, 1_000) && is_full(59, 1_000));
@@ -179,7 +195,7 @@ mod tests {
                 present: footprint(1_000, peak_mb - deleted_mb),
                 compacted: footprint(1_000, compacted_live_mb),
                 peak_live_bytes: peak_mb * MB,
-                ..SpaceFacts::default()
+                ..churned()
             };
             prop_assert!(facts.judge().is_compaction_due);
         }

@@ -20,6 +20,7 @@ use crate::engine::{CHUNKS, DOOMED, EngineError, HEADS, META, META_TOTALS};
 use crate::options::{CHUNK_BYTES, Durability};
 use crate::pins::ChunkPin;
 use crate::record::{Totals, ValueContent, ValueHead, content_checksum, encode_chunk};
+use crate::space::ROW_BYTES;
 use crate::store::KvShared;
 
 /// A group is full when its values have this many bytes. This bounds what is written between two checks of the free
@@ -249,6 +250,7 @@ impl KvWriter {
     fn take_over_group(&mut self, batch: GroupTransaction) {
         self.has_unsynced_writes |= batch.has_changes;
         self.totals = batch.totals;
+        self.shared.disk.count_removed(batch.removed_bytes);
         self.doomed.extend(batch.doomed);
         for id in batch.used_chunks {
             self.doomed.remove(&id);
@@ -349,6 +351,8 @@ impl KvWriter {
         match self.shared.engine.write(|txn| sweep_chunks(txn, ids)) {
             Ok((swept, finished)) => {
                 self.shared.metrics.swept_chunks.inc_by(swept);
+                // The chunks of aborted uploads were never values.
+                self.shared.disk.count_removed(swept * CHUNK_BYTES as u64);
                 for id in finished {
                     self.doomed.remove(&id);
                 }
@@ -367,6 +371,8 @@ struct GroupTransaction {
     totals: Totals,
     capacity: DiskCapacity,
     has_changes: bool,
+    /// Size of the values that this group has replaced or deleted.
+    removed_bytes: u64,
     /// Chunk ids that are garbage after this group. The chunks of uploads in progress count as garbage, too.
     doomed: Vec<u64>,
     /// Chunk ids that this group made the content of a value.
@@ -389,7 +395,14 @@ struct CurrentValue {
 
 impl GroupTransaction {
     fn new(totals: Totals, capacity: DiskCapacity) -> Self {
-        Self { totals, capacity, has_changes: false, doomed: Vec::new(), used_chunks: Vec::new() }
+        Self {
+            totals,
+            capacity,
+            has_changes: false,
+            removed_bytes: 0,
+            doomed: Vec::new(),
+            used_chunks: Vec::new(),
+        }
     }
 
     fn apply(
@@ -519,6 +532,7 @@ impl GroupTransaction {
         let Some(current) = current else { return Ok(()) };
         self.totals.keys = self.totals.keys.saturating_sub(1);
         self.totals.value_bytes = self.totals.value_bytes.saturating_sub(current.bytes);
+        self.removed_bytes = self.removed_bytes.saturating_add(current.bytes).saturating_add(ROW_BYTES);
         if let Some(id) = current.chunks {
             tables.doomed.insert(id, ())?;
             self.used_chunks.retain(|saved| *saved != id);

@@ -30,6 +30,7 @@ use super::writer::{ReplicaWriterCommand, now};
 use crate::compaction::{Compacted, compact};
 use crate::disk::DiskCapacity;
 use crate::engine::EngineError;
+use crate::options::CHUNK_BYTES;
 
 /// How often an idle flusher checks the free disk space.
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
@@ -501,6 +502,8 @@ impl Flusher {
         match shared.engine.write(|txn| sweep_generation(txn, generation, durability)) {
             Ok(swept) => {
                 shared.metrics.swept_rows.inc_by(swept.rows);
+                // Replaced and abandoned copies change no totals. A row has at most one chunk's size.
+                shared.disk.count_removed(swept.rows * CHUNK_BYTES as u64);
                 if swept.is_finished {
                     self.stale.remove(&generation);
                 }

@@ -29,6 +29,7 @@ use super::view::WriterView;
 use super::wal::{WAL_BYTES, Wal};
 use crate::disk_file::is_full;
 use crate::engine::EngineError;
+use crate::space::{ROW_BYTES, live_bytes};
 
 /// A group is full when the values of its batches have this many bytes. The last batch may exceed that.
 const GROUP_BYTES_MAX: usize = 4 << 20;
@@ -393,6 +394,10 @@ impl ReplicaWriter {
 
     /// Makes a group visible to readers.
     fn publish(&mut self, changes: GroupChanges) {
+        let written = changes.rows.values.values().flatten();
+        let added_bytes: u64 = written.map(|value| value.content.len() as u64 + ROW_BYTES).sum();
+        let bytes_if_none_removed = live_bytes(&self.committed.totals).saturating_add(added_bytes);
+        self.shared.disk.count_removed(bytes_if_none_removed.saturating_sub(live_bytes(&changes.totals)));
         self.committed.take_over(&changes.rows.states, changes.totals);
         self.shared.publish(&changes);
         self.dirty_since.get_or_insert_with(now);

@@ -258,6 +258,8 @@ async fn compaction_of_a_full_disk_succeeds_after_a_restart_at_any_size() {
 async fn restart_causes_no_second_compaction_of_values_that_waste_half_a_page() {
     let mut disk = SmallDisk::new(0);
     disk.fill(33_000).await;
+    assert!(!disk.compact_if_due().await, "nothing was removed");
+    disk = disk.restart();
     assert!(disk.compact_if_due().await, "the store cannot know that its pages are in use");
     assert!(!disk.restart().compact_if_due().await);
 }
