@@ -248,6 +248,12 @@ async fn compaction_of_a_full_disk_succeeds_after_a_restart_at_any_size() {
         }
         disk = disk.restart();
         disk.fill(60_000).await;
+        let file = std::fs::File::open(disk.dir.path().join(DATABASE_FILE)).unwrap();
+        let beyond_data = rustix::fs::SeekFrom::Data(disk.store.disk_space().database_bytes + (1 << 20));
+        assert!(
+            rustix::fs::seek(&file, beyond_data).is_err(),
+            "after {steps} steps, pages lie behind a hole"
+        );
         disk.delete(|rank| rank % 10 == 0).await;
         let compacted = disk.store.compact().await;
         assert!(compacted.is_ok() && disk.store.has_room(), "after {steps} steps: {compacted:?}");
