@@ -71,12 +71,14 @@ pub(super) async fn compact_when_due(state: Arc<AdminState>) {
             continue;
         }
         let (turn, obstacle) = ask_for_turn(sources).await;
-        let Some(turn) = turn.filter(|_| obstacle.is_none() || order.force) else {
+        let may_begin = turn.is_some() && (obstacle.is_none() || order.force);
+        if !may_begin {
+            drop(turn);
             tracing::debug!(?obstacle, "a compaction is due, and waits");
             next_look_at = Clock::now() + RETRY_PAUSE;
             pause().await;
             continue;
-        };
+        }
         let DiskSpace { free_bytes, unused_bytes, .. } = space;
         tracing::info!(free_bytes, unused_bytes, "disk space is low, so this node compacts its database");
         let began = Clock::now();

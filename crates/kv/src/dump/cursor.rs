@@ -131,7 +131,7 @@ impl DumpCursor {
         partition: Partition,
         lines: &mut Vec<u8>,
     ) -> Result<DumpStage, EngineError> {
-        let acceptor = read_acceptor(txn, partition)?.filter(|_| !self.lacks_writes);
+        let acceptor = if self.lacks_writes { None } else { read_acceptor(txn, partition)? };
         let state = match read_state(txn, partition)? {
             Ok(Some(state)) => state,
             Ok(None) => {

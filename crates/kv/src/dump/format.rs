@@ -35,7 +35,7 @@ pub struct DumpCluster {
     pub partitions: u32,
 }
 
-/// Who has written a dump.
+/// The command or the node that has written a dump.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DumpSource {
     /// `ringway kv backup`: each partition has every acknowledged write.

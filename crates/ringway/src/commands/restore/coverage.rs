@@ -38,7 +38,7 @@ pub(super) struct Coverage {
     pub(super) ranges: Vec<[u32; 2]>,
 }
 
-/// Who has written a dump.
+/// The command or the node that has written a dump.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum DumpOrigin {
     Backup,
@@ -58,7 +58,7 @@ pub(super) struct PartitionCopy {
     pub(super) position: (u64, u64),
     /// Whether the copy has as many values as it announces, and all are intact.
     pub(super) is_whole: bool,
-    /// Who owns the partition, as far as the dumped node knows.
+    /// The newest claim of the partition that the dumped node knows.
     pub(super) claim: Option<DumpClaim>,
 }
 
