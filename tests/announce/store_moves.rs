@@ -48,6 +48,7 @@ fn join_weight_and_drain_move_the_values_and_fail_no_request() {
     let (mut stores, first) = founded(&group, 3, "", BY_PATH);
     let proxies = [first, group.proxy("p2", BY_PATH)];
     proxies[1].wait_for_list("s1 s2 s3");
+    settle(&proxies[1]);
     let mut paths = numbered(100);
     let long = vec!["x".repeat(249); 4].join("/");
     paths
@@ -56,12 +57,10 @@ fn join_weight_and_drain_move_the_values_and_fail_no_request() {
     let mut loads = proxies.each_ref().map(|proxy| audit(&group, proxy));
 
     proxies[0].operate("pause");
-    proxies[1].operate("pause");
-    eventually("the pause has spread", || {
-        Client::new().get(&format!("{}/v1/stores", proxies[0].admin)).json()["is_paused"]
-            .as_bool()?
-            .then_some(())
-    });
+    for store in &stores {
+        let has_paused = || store.process.as_ref().unwrap().log().contains("pause of moves");
+        eventually("the pause has reached the companion", || has_paused().then_some(()));
+    }
     stores.push(webdav(&group, 4, ""));
     stores[3].start(&group);
     proxies[1].wait_for_status("moves are paused: 4");
