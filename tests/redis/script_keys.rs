@@ -34,11 +34,19 @@ fn script_that_may_build_keys_runs_only_where_its_keys_stay_together_or_if_the_f
     for refused in [
         r#"EVAL "return redis.call('SET', 'other:' .. ARGV[1], 1)" 1 {tagged} a"#,
         r#"EVAL "return redis.call('MOVE', KEYS[1], 1)" 1 job:a"#,
+        r#"EVAL "return redis.call('SET', ARGV[2], ARGV[1])" 1 job:a job:b other"#,
+        r#"EVAL "local key = ARGV[1] return redis.call('INCR', key)" 2 {a}1 {a}2 {b}3"#,
     ] {
         assert_has(&proxy.client().call(refused), "-UNDECLARED");
     }
     assert!(servers.iter().all(|server| server.client().call("KEYS dramatiq*") == "[]"));
-    assert_eq!(proxy.metric("ringway_errors_total{reason=\"undeclared_keys\",pool=\"main\"}"), 4.0);
+    assert_eq!(proxy.metric("ringway_errors_total{reason=\"undeclared_keys\",pool=\"main\"}"), 6.0);
+    for keys in ["job:a job:b", "{a}1 {a}2"] {
+        assert_eq!(
+            proxy.client().call(&format!("EVAL \"return redis.call('INCR', ARGV[1])\" 1 {keys}")),
+            "1"
+        );
+    }
 
     proxy.reload(&config(
         &servers,

@@ -64,6 +64,12 @@ impl ScriptCall<'_> {
             && self.literals().all(|literal| self.rules.group_of_prefix(literal.as_bytes()) == group)
     }
 
+    /// Whether a key always has the server of the call.
+    #[must_use]
+    pub fn takes_along(self, key: &[u8]) -> bool {
+        self.rules.hashed(self.database, key) == self.rules.hashed(self.database, self.key)
+    }
+
     /// The error for a call that is not [confined](Self::is_confined).
     #[must_use]
     pub fn refusal(self) -> String {

@@ -1,11 +1,11 @@
 //! The scripts that clients have sent. A client that has sent a script once names it by its digest for keys on all
 //! servers, so the proxy loads it where it may be missing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ringway_resp::request::{self, Request};
-use ringway_resp::script::{Reach, literal_prefixes, may_build_keys, may_change_database};
+use ringway_resp::script::{Reach, key_arguments, literal_prefixes, may_build_keys, may_change_database};
 use ringway_resp::write;
 
 /// Bytes of scripts that a pool remembers. Then it forgets all; clients send a script again after `NOSCRIPT`.
@@ -37,6 +37,8 @@ pub struct Script {
     pub may_build_keys: bool,
     /// The starts of such keys that stand in its text.
     pub literal_prefixes: Vec<String>,
+    /// The numbers of the items of `ARGV` that it uses as keys.
+    pub key_arguments: BTreeSet<usize>,
     /// The script may use another database than that of its call.
     pub may_change_database: bool,
 }
@@ -71,6 +73,7 @@ impl Scripts {
             reach,
             may_build_keys: reach != Reach::Nothing && may_build_keys(text),
             literal_prefixes: literal_prefixes(text),
+            key_arguments: key_arguments(text),
             may_change_database: may_change_database(text),
         };
         self.known.insert(digest, Arc::new(script));

@@ -1,6 +1,6 @@
 //! Which data a Lua script uses, as far as its text shows. A script that computes the name of a command is not seen through.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The commands whose result depends on all keys of a database.
 const OVER_ALL_KEYS: [&str; 6] = ["dbsize", "flushall", "flushdb", "keys", "randomkey", "scan"];
@@ -121,6 +121,46 @@ pub fn may_change_database(script: &[u8]) -> bool {
     };
     let has_option = || tokens.windows(3).any(|it| matches!(it, ["'" | "\"", "db", "'" | "\""]));
     has_call(&["select", "move", "swapdb"]) || (has_call(&["copy"]) && has_option())
+}
+
+/// The numbers of the items of `ARGV` that a script's calls use as their first key, directly or by a variable.
+#[must_use]
+pub fn key_arguments(script: &[u8]) -> BTreeSet<usize> {
+    let code = without_comments(script);
+    let tokens: Vec<&str> = code.lines().flat_map(tokens_of).collect();
+    let variables = names_of_arguments(&tokens);
+    let argument_at = |position: usize| {
+        let ["call" | "pcall", "(", "'" | "\"", command, "'" | "\"", ",", key @ ..] = &tokens[position..]
+        else {
+            return None;
+        };
+        if WITHOUT_DATA.contains(&command.to_ascii_lowercase().as_str()) {
+            return None;
+        }
+        match key {
+            ["ARGV", "[", number, "]", "," | ")", ..] => number.parse().ok(),
+            [name, "," | ")", ..] => *variables.get(name)?,
+            _ => None,
+        }
+    };
+    (0..tokens.len()).filter_map(argument_at).collect()
+}
+
+/// The assigned variables. One has a number if its only value is that item of `ARGV`.
+fn names_of_arguments<'t>(tokens: &[&'t str]) -> BTreeMap<&'t str, Option<usize>> {
+    let mut variables = BTreeMap::new();
+    for position in 0..tokens.len() {
+        let is_first_target = !tokens[..position].ends_with(&[","]);
+        let (name, number) = match &tokens[position..] {
+            [_, "=", "=", ..] => continue,
+            [name, "=", "ARGV", "[", _, "]", "." | ":" | "and" | "or", ..] => (*name, None),
+            [name, "=", "ARGV", "[", number, "]", ..] if is_first_target => (*name, number.parse().ok()),
+            [name, "=", ..] => (*name, None),
+            _ => continue,
+        };
+        variables.entry(name).and_modify(|known| *known = None).or_insert(number);
+    }
+    variables
 }
 
 /// The texts with which the first keys of a script's calls begin, such as `job:` in `redis.call('GET', 'job:' .. id)`. Only
@@ -393,6 +433,21 @@ mod tests {
                       redis.pcall(\"GET\", string.format(\"lock-1:%s\", id)) redis.call('PUBLISH', 'news:', 1)\n\
                       local id = 'repeat:' .. n redis.call('GET', KEYS[1] .. 'de:' .. id) redis.call('GET', 'a:{b}')";
         assert_eq!(literal_prefixes(script.as_bytes()), ["job:", "lock-1:"]);
+    }
+
+    #[test]
+    fn argument_is_a_key_only_if_it_is_the_whole_key_of_a_call() {
+        for (script, expected) in [
+            ("redis.call('SET', ARGV[2], ARGV[1]) redis.pcall(\"del\", ARGV[3])", &[2, 3][..]),
+            ("local key = ARGV[1] return redis.call('GET', key)", &[1]),
+            ("local key = ARGV[1] key = key .. KEYS[1] return redis.call('GET', key)", &[]),
+            ("local key = ARGV[1] .. KEYS[1] return redis.call('GET', key)", &[]),
+            ("local id, key = ARGV[1], KEYS[1] return redis.call('GET', key)", &[]),
+            ("redis.call('GET', ARGV[1] .. KEYS[1]) redis.call('SET', KEYS[1], ARGV[1])", &[]),
+            ("redis.call('PUBLISH', ARGV[1], 1) -- redis.call('GET', ARGV[2])", &[]),
+        ] {
+            assert_eq!(Vec::from_iter(key_arguments(script.as_bytes())), expected, "{script}");
+        }
     }
 
     #[test]

@@ -51,9 +51,19 @@ impl Planner<'_> {
             rules,
         };
         let is_changing_group = rules.group_of(key).is_none() && self.has_group(key);
-        if self.is_sharded() && self.examines_script(&name) && !call.is_confined() && !is_changing_group {
-            let is_unseen = command.action == Action::ScriptByDigest && script.is_none();
-            return Err(if is_unseen { write::error(NOSCRIPT) } else { write::error(&call.refusal()) });
+        if self.is_sharded() && self.examines_script(&name) && !is_changing_group {
+            if !call.is_confined() {
+                let is_unseen = command.action == Action::ScriptByDigest && script.is_none();
+                return Err(if is_unseen { write::error(NOSCRIPT) } else { write::error(&call.refusal()) });
+            }
+            let mut keys = script.iter().flat_map(|script| keys_among_arguments(script, request));
+            if let Some(other) = keys.find(|other| !call.takes_along(other)) {
+                return Err(write::error(&format!(
+                    "UNDECLARED ringway: the script `{name}` uses its argument `{}` as a key, which may be on another \
+                     server; give all its keys one hash tag, or one group in `together`",
+                    write::echo(other).escape_debug()
+                )));
+            }
         }
         if self.view.options.has_record() {
             self.view.shared.note_script_call(call);
@@ -109,4 +119,11 @@ impl Planner<'_> {
         };
         Some(Suspect { name, script })
     }
+}
+
+/// The arguments of a call that its script uses as keys. An empty one usually stands for no key.
+fn keys_among_arguments<'r>(script: &Script, request: Request<'r>) -> impl Iterator<Item = &'r [u8]> {
+    let key_count: usize = write::echo(request.word(2)).parse().unwrap_or(0);
+    let word = move |number: &usize| request.word(key_count.saturating_add(*number).saturating_add(2));
+    script.key_arguments.iter().map(word).filter(|key| !key.is_empty())
 }
