@@ -309,7 +309,12 @@ mutants! {
 
     /// No proxy ends the hold of a mover that has ended.
     MoveKeepsAbandonedHold {
-        "mover/mod.rs": "io.is_due(self.cancels_at(state))" => "io.is_due(self.cancels_at(state)) && !{on}",
+        "mover/mod.rs": "if io.is_due(self.cancels_at(state))" => "if !{on} && io.is_due(self.cancels_at(state))",
+    }
+
+    /// A proxy cancels a hold at a source that has lost the switch.
+    MoveCancelsLostSwitch {
+        "mover/mod.rs": "if is_undecidable =>" => "if is_undecidable && !{on} =>",
     }
 
     /// A hold leaves out the large keys.

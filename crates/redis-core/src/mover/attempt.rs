@@ -250,6 +250,7 @@ impl Attempt {
             }
             Step::Holding(time) if state.stage != Stage::Held => {
                 let mut held = self.with_progress(Move { stage: Stage::Held, ..Move::clone(state) }, source);
+                held.held_in_history = Some(self.terms[0].1.clone());
                 // A long hold counts as failed until its switch, because a proxy that cancels it does not know its key.
                 if self.long_hold_of.is_some() {
                     (held.long_holds, held.copy_ms) = (held.long_holds + 1, time.as_millis() as u64);

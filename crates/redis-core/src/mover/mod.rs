@@ -63,6 +63,8 @@ pub(crate) struct Mover {
     failed: Option<(u64, String)>,
     /// The edition in force, and the time and the tick at which it was first seen.
     seen: Option<(Stamp, Duration, Tick)>,
+    /// The first tick in which the hold of that edition was overdue.
+    overdue_in: Option<Tick>,
     /// Since when this proxy knows of the move.
     known_since: Option<Duration>,
     /// When the source has last missed an inspection.
@@ -92,6 +94,7 @@ impl Mover {
             attempt: None,
             failed: None,
             seen: None,
+            overdue_in: None,
             known_since: None,
             source_silent_at,
             is_retired: false,
@@ -122,7 +125,12 @@ impl Mover {
             return self.end_attempt(io);
         };
         let first_switch_at = *self.known_since.get_or_insert(io.now) + FIRST_SWITCH_DELAY;
-        self.seen.take_if(|(stamp, ..)| *stamp != edition.stamp());
+        if self.seen.is_some_and(|(stamp, ..)| stamp != edition.stamp()) {
+            self.seen = None;
+        }
+        if self.seen.is_none() {
+            self.overdue_in = None;
+        }
         let (_, since, seen_in) = *self.seen.get_or_insert((edition.stamp(), io.now, io.tick));
         if self.attempt.as_ref().is_some_and(|attempt| Some(attempt.token) != state.mover) {
             self.end_attempt(io);
@@ -142,7 +150,10 @@ impl Mover {
         } else {
             self.drive(io, &scene, watchers, [source, target])
         };
+        let is_undecidable =
+            state.stage == Stage::Held && self.may_have_switched(io, state, [source, target]);
         let job = match need {
+            Need::Decision(_) if is_undecidable => None,
             Need::Decision(next) => {
                 self.decide(&scene, source, *next, Phase::Settled).map(|job| (state.source(), job))
             }
@@ -217,6 +228,20 @@ impl Mover {
             true => Need::Decision(Move { mover: Some(self.token), ..state.clone() }.into()),
             false => Need::Nothing,
         }
+    }
+
+    /// Whether the source may have lost the switch that has ended its hold, by a failover or a restart. Only the target
+    /// can rule that out, after the last moment of the switch.
+    fn may_have_switched(&mut self, io: &mut Io, state: &Move, [source, target]: [&Watcher; 2]) -> bool {
+        let history = source.report.as_ref().ok().map(|report| &report.history);
+        if history.is_some() && history == state.held_in_history.as_ref() {
+            return false;
+        }
+        if !io.is_due(self.cancels_at(state)) {
+            return true;
+        }
+        let overdue_in = *self.overdue_in.get_or_insert(io.tick);
+        target.report.is_err() || !target.has_reported_since(overdue_in + 1)
     }
 
     /// Gives the source the partitions back whose copies the target has lost. The target is fenced as in a commit.

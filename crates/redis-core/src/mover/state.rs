@@ -80,6 +80,9 @@ pub(crate) struct Move {
     /// The move pauses itself instead of deleting a hidden key. Proxies of commit 1261036a and earlier drop this field.
     #[serde(default)]
     pub(crate) keeps_hidden_keys: bool,
+    /// The `master_replid` of the source at the beginning of the last hold.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) held_in_history: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -143,6 +146,7 @@ impl Move {
             long_holds: 0,
             copy_ms: 0,
             keeps_hidden_keys: kind == Kind::Layouts,
+            held_in_history: None,
         }
     }
 

@@ -136,6 +136,24 @@ impl World {
         }
     }
 
+    /// Lets the source of a move return with only its hold. One proxy has seen the switch, and does not reach the source
+    /// afterwards. The other proxy has missed the switch, and reaches only the source.
+    pub(super) fn lose_switch(&mut self, source: usize, held_data: Data) {
+        let length = ms(8_000);
+        let informed = self.rng.below(TEST_PROXY);
+        let uninformed = 1 - informed;
+        for shard in 0..SERVERS {
+            self.begin_fault(shard, ("is cut off at a switch", |_, _, _| {}), (length, false), |_| {});
+            cut_paths(self, shard, length, (1 << uninformed, 3));
+        }
+        self.after(ms(200), move |world| {
+            let host = world.shards[source].primary;
+            restart_with(world, source, ms(200), held_data);
+            world.network.cuts.retain(|(_, own, _)| *own != host);
+            cut_paths(world, source, length - ms(200), (1 << informed, 3));
+        });
+    }
+
     fn begin_fault(
         &mut self,
         shard: usize,

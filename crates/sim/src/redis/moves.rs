@@ -47,6 +47,10 @@ pub(super) struct Moves {
     pub(super) trouble: Trouble,
     /// The connections of movers break often.
     resets_movers: bool,
+    /// The source loses a switch, once.
+    loses_switch: bool,
+    /// The source's data at the beginning of the last hold.
+    held_data: Data,
     has_had_disaster: bool,
     /// The operator adds `--delete-hidden`. In some runs, only a move that has paused itself leads to that.
     pub(super) deletes_hidden_keys: bool,
@@ -75,6 +79,8 @@ impl Moves {
         Self {
             trouble,
             resets_movers: seed % 8 == 4,
+            loses_switch: seed % 16 == 7,
+            held_data: Data::default(),
             has_had_disaster: false,
             deletes_hidden_keys: seed % 5 != 3,
             has_swept: false,
@@ -332,7 +338,10 @@ impl World {
         }
         let switched = moves.hold.take_if(|(held, ..)| is_new && version > *held);
         match (&mut moves.hold, stage) {
-            (None, Some("held")) if is_new => moves.hold = Some((version, shard, None)),
+            (None, Some("held")) if is_new => {
+                moves.hold = Some((version, shard, None));
+                moves.held_data = self.hosts[host].server.data.clone();
+            }
             (Some((_, source, target)), Some("held")) if shard != *source => *target = Some(shard),
             _ => self.shards[shard].recent = self.hosts[host].server.data.clone(),
         }
@@ -360,6 +369,9 @@ impl World {
         if stage.is_none() || self.now > FAULTS_END || !self.allows_fault("") {
             return;
         }
+        if matches!(switched, Some((_, _, Some(_)))) && self.aim_at_switch(shard) {
+            return;
+        }
         let delay = self.rng.time(Duration::ZERO, 8 * self.latency_max);
         if let Some(switch) =
             cleaned.filter(|_| self.allows_fault(LOSS_IN_CLEAN_UP) && self.rng.below(2) == 0)
@@ -383,6 +395,20 @@ impl World {
             }),
             _ => {}
         }
+    }
+
+    /// Lets the source lose the switch that it has just stored, if this run has that fault. Returns whether it does.
+    fn aim_at_switch(&mut self, source: usize) -> bool {
+        let is_calm = self.are_proxies_calm() && self.shards.iter().all(|shard| shard.faults == 0);
+        let is_possible = is_calm && self.allows_fault(LOSS_OF_LAST_WRITES);
+        let Some(moves) = &mut self.moves else { return false };
+        if !moves.loses_switch || !is_possible {
+            return false;
+        }
+        moves.loses_switch = false;
+        let held_data = moves.held_data.clone();
+        self.lose_switch(source, held_data);
+        true
     }
 
     /// Lets the target lose its copies, if the source is still deleting its own.
