@@ -44,9 +44,10 @@ fn play(scenario: &str, count: u64, build: &[&str]) -> Result<()> {
     run::check_command(command)
 }
 
-/// Breaks every set of links between five nodes, then changing links together with other faults, and then narrow links.
+/// Breaks every set of links between five nodes, with three and five copies. Then come changing links together with other
+/// faults, and narrow links.
 pub(crate) fn links() -> Result<()> {
-    seeds("broken-links", LINK_SETS)?;
+    seeds("broken-links", 2 * LINK_SETS)?;
     seeds("mixed-links", MIXED_LINKS_SEEDS)?;
     seeds("narrow-links", MIXED_LINKS_SEEDS)
 }

@@ -142,7 +142,15 @@ impl<S: ReplicaStore> ClaimedService<S> {
             // The router itself waits for the first map, and builds its own refusals.
             return (self.context.router.serve(request, connection).await, true);
         };
-        let located = self.context.map.borrow_mut().load().locate(key.hashed());
+        let locate = || self.context.map.borrow_mut().load().locate(key.hashed());
+        let mut located = locate();
+        if located.partition != partition {
+            // A node that is not ready may yet adopt the cluster's number of partitions.
+            if !self.context.ready.wait().await {
+                return (self.context.refuse(NodeRefusal::from(Reason::NotReady).into(), None), false);
+            }
+            located = locate();
+        }
         if located.partition != partition {
             return (self.context.refuse(NodeRefusal::PartitionMismatch.into(), None), false);
         }
@@ -153,6 +161,7 @@ impl<S: ReplicaStore> ClaimedService<S> {
             return (self.context.router.forward(request, connection).await, true);
         }
         self.context.metrics.served(located.hash);
+        self.owner.note_request();
         let result = self.serve(request, &key, partition, epoch).await;
         (result.unwrap_or_else(|error| self.refuse(error, partition)), false)
     }

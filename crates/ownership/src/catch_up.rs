@@ -12,6 +12,7 @@ use crate::message::{AppendResult, CopyProgress, Message};
 use crate::node::{DurableAction, Node};
 use crate::replica::{ClaimSource, Replica};
 use crate::replication::{FollowerProgress, ReplicationState};
+use crate::role::ElectionRole;
 use crate::timers::Timer;
 use crate::types::{Claim, Copy, CopyTag, Position};
 
@@ -57,7 +58,7 @@ impl Replica {
         progress.due = node.now;
     }
 
-    /// Supervises the copy of one owner or joiner: starts it when there is capacity, repeats the order, and gives the
+    /// Supervises the copy of one owner or joiner: queues it, repeats the order, and gives the
     /// copy up when it makes no progress.
     pub(crate) fn supervise_copy(
         &self,
@@ -73,12 +74,11 @@ impl Replica {
         progress.due = node.now + retry;
         if let ReplicationState::NeedsCopy = progress.state {
             // A joiner that has completed a copy gets no second one in the same move.
-            let has_capacity = node.copy_slots.contains(self.partition) || node.copy_slots.has_capacity();
-            if progress.copy.is_some() || !has_capacity {
-                progress.due = node.now + node.timing().move_retry;
-                return;
+            if progress.copy.is_none() && node.queues.catch_ups.insert(self.partition) {
+                node.timers.set_by(Timer::Moves, node.now);
             }
-            self.begin_copy(node, claim, progress);
+            progress.due = node.now + node.timing().move_retry;
+            return;
         }
         let ReplicationState::DownloadsCopy(outgoing) = &progress.state else { return };
         let is_silent = node.now >= outgoing.last_progress_at + node.timing().copy_timeout;
@@ -91,10 +91,25 @@ impl Replica {
         node.send(to, Message::Copy { claim: claim.clone(), tag: outgoing.tag.clone() });
     }
 
+    /// Starts the copies to the owners that need one. Their turn has come.
+    pub(crate) fn begin_catch_up(&mut self, node: &mut Node) {
+        let Some(mut term) = self.role.take_leader() else { return };
+        let claim = term.claim.clone();
+        for (owner, progress) in term.progress.iter_mut() {
+            if claim.names(owner) && matches!(progress.state, ReplicationState::NeedsCopy) {
+                self.begin_copy(node, &claim, progress);
+                progress.due = node.now;
+            }
+        }
+        self.role = ElectionRole::Leader(term);
+        self.run_primary_duties(node);
+    }
+
     /// Starts a copy: numbers it, and retains the log after the applied position for it.
     pub(crate) fn begin_copy(&self, node: &mut Node, claim: &Claim, progress: &mut FollowerProgress) {
         let tag = CopyTag { epoch: claim.epoch, source: node.me().clone(), import: node.next_copy_number() };
         node.stats.copies_begun += 1;
+        node.pace.charge_start(node.now);
         node.copy_slots.begin(self.partition);
         progress.pin = Some(self.applied.seq);
         progress.state = ReplicationState::DownloadsCopy(OutgoingCopy {
@@ -153,6 +168,7 @@ impl Replica {
             CopyProgress::Done { base, bytes } if self.log.contains(base) => {
                 outgoing.bytes = bytes;
                 node.copy_slots.note_complete(bytes);
+                node.pace.charge_copy(now, bytes);
                 progress.copy = is_joiner.then(|| tag.clone());
                 progress.state = ReplicationState::Probe;
                 progress.in_flight.forget_entries();

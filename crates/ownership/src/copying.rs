@@ -32,10 +32,6 @@ impl CopySlots {
         self.partitions.len() < self.limit
     }
 
-    pub(crate) fn contains(&self, partition: Partition) -> bool {
-        self.partitions.contains(&partition)
-    }
-
     pub(crate) fn begin(&mut self, partition: Partition) {
         self.partitions.insert(partition);
     }

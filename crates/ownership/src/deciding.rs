@@ -246,8 +246,13 @@ impl Replica {
             return;
         };
         node.note_round(higher.round);
-        if self.role.candidate_at(ballot).is_some() {
-            return self.fail_candidacy(node);
+        if let Some(candidacy) = self.role.candidate_at(ballot) {
+            if node.may_reach_quorum(&known) {
+                return self.fail_candidacy(node);
+            }
+            // A higher ballot could not win, and would only outbid an owner that reaches a quorum.
+            candidacy.refusing.insert(from.clone());
+            return;
         }
         let Some(proposal) = self.role.proposal_at(ballot) else { return };
         proposal.refused.insert(from.clone());

@@ -15,7 +15,9 @@ use crate::lease::Grant;
 use crate::message::{CopyProgress, Envelope, Message};
 use crate::node::{Node, take_first};
 use crate::options::OwnershipOptions;
+use crate::pace::Load;
 use crate::partition_map::PartitionMap;
+use crate::queues::Work;
 use crate::replica::{ClaimSource, Replica};
 use crate::request::{Admission, ReadPermit, Reply, Token, Visible, WriteOutcome, WriteRequest};
 use crate::stats::Stats;
@@ -147,6 +149,15 @@ impl Ownership {
         self.begin(now);
         self.node.is_disk_impaired = is_impaired;
         self.review_moves(None);
+        self.run_ready_work();
+    }
+
+    /// Sets the pace of moves and copies. The shell should call this once a second. Without calls, there is no limit.
+    pub fn handle_load(&mut self, now: Duration, load: Load) {
+        self.begin(now);
+        let partitions = self.node.owned.len();
+        self.node.pace.measure(now, load, partitions);
+        self.begin_moves();
         self.run_ready_work();
     }
 
@@ -350,6 +361,12 @@ impl Ownership {
     pub fn partition(&self, partition: Partition) -> Option<PartitionStatus> {
         let replica = self.replicas.get(&partition).filter(|replica| replica.concerns(&self.node))?;
         Some(replica.status(&self.node))
+    }
+
+    /// The owners that have not confirmed a partition's log up to `seq`; `None` unless this node leads the partition.
+    #[must_use]
+    pub fn unconfirmed(&self, partition: Partition, seq: u64) -> Option<Vec<Owner>> {
+        Some(self.replicas.get(&partition)?.role.leader()?.unconfirmed(seq))
     }
 
     /// How long the quickest other owner took to confirm an append of this primary; `None` before the first append.
@@ -650,15 +667,16 @@ impl Ownership {
         }
     }
 
-    /// Starts queued moves while there is capacity.
+    /// Starts queued moves and copies while there is capacity.
     fn begin_moves(&mut self) {
-        while self.node.copy_slots.has_capacity() {
-            let Some(partition) = self.node.queued_copy_moves.pop_first() else { break };
-            self.update_replica(partition, |replica, node| replica.begin_move(node));
+        for partition in self.node.next_fences() {
+            self.update_replica(partition, |replica, node| replica.fence_after_copy(node));
         }
-        while self.node.fenced.len() < self.node.timing().fences_max {
-            let Some(partition) = self.node.queued_reorder_moves.pop_first() else { break };
-            self.update_replica(partition, |replica, node| replica.begin_move(node));
+        while let Some((work, partition)) = self.node.next_work() {
+            self.update_replica(partition, |replica, node| match work {
+                Work::CatchUp => replica.begin_catch_up(node),
+                Work::Move => replica.begin_move(node),
+            });
         }
     }
 }

@@ -168,6 +168,9 @@ pub struct PartitionStatus {
     /// Whether this node serves the partition as its primary: under leases, or with a short interruption while a move
     /// fences the partition.
     pub is_served_here: bool,
-    /// The owners that lack committed entries; known at the primary only.
+    /// The owners that lack committed entries, apart from entries in flight; known at the primary only.
     pub behind: Vec<Owner>,
+    /// The owners that have not confirmed `commit`; known at the primary only. Under load, the slowest owner usually is
+    /// among them for a moment.
+    pub unconfirmed: Vec<Owner>,
 }

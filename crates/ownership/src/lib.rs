@@ -35,9 +35,11 @@
 //! | `confirming` | reads that need no valid lease, because a majority confirms each one |
 //! | `takeover_start` | when an owner becomes a candidate |
 //! | `takeover` | candidates: replacing a primary that is gone |
+//! | `reach` | whether this node is cut off from a quorum, so that it should not get a partition |
 //! | `deciding` | Paxos acceptors and proposers |
 //! | `moves` | planned moves to other owners |
 //! | `catch_up`, `copying` | full copies for new owners and for owners that are far behind |
+//! | `queues`, `pace` | when moves and copies begin, so that they leave CPU time to requests |
 //! | `cleanup` | dropping the data of a partition that moved away |
 //! | `set_back` | detecting an owner whose disk has lost confirmed entries |
 //! | `probation` | the votes of a store that was refused as set back, and is readmitted |
@@ -65,9 +67,12 @@ mod moves;
 mod node;
 mod options;
 mod owner_map;
+mod pace;
 mod partition_map;
 mod peers;
 mod probation;
+mod queues;
+mod reach;
 mod replica;
 mod replication;
 mod request;
@@ -89,6 +94,7 @@ pub use event::{Event, ImportOrder, MoveObstacle, MovePhase, MoveProgress, Parti
 pub use forcing::{FORCE_AFTER_LEASES, FORCED_EPOCH_GAP, ForceRefusal};
 pub use message::{AppendResult, CopyProgress, Envelope, Message};
 pub use options::{OwnershipOptions, Timing};
+pub use pace::Load;
 pub use request::{Admission, ReadPermit, Reply, Token, Visible, WriteOutcome, WriteRequest};
 pub use ringway_topology::wishes::Wishes;
 pub use stats::Stats;

@@ -229,8 +229,8 @@ impl Replica {
 
     /// Checks whether the partition should move. If so, queues the move until there is capacity.
     pub(crate) fn review_move(&mut self, node: &mut Node) {
-        node.queued_copy_moves.remove(&self.partition);
-        node.queued_reorder_moves.remove(&self.partition);
+        node.queues.copy_moves.remove(&self.partition);
+        node.queues.reorder_moves.remove(&self.partition);
         let desired = self.decide_move(node).target();
         self.drop_outdated_move(node, desired.as_ref());
         let Some(term) = self.role.leader() else { return };
@@ -246,7 +246,7 @@ impl Replica {
             return node.timers.set_by(timer, not_before);
         }
         let has_joiners = to.iter().any(|owner| !term.claim.names(owner));
-        let queue = if has_joiners { &mut node.queued_copy_moves } else { &mut node.queued_reorder_moves };
+        let queue = if has_joiners { &mut node.queues.copy_moves } else { &mut node.queues.reorder_moves };
         queue.insert(self.partition);
         node.timers.set_by(Timer::Moves, node.now);
     }
@@ -303,6 +303,7 @@ impl Replica {
         let phase = if joiners.is_empty() { MovePhase::Preparing } else { MovePhase::Copying };
         if joiners.is_empty() {
             node.fenced.insert(self.partition);
+            node.pace.charge_handover(node.now);
         }
         let (since, last_progress_at) = (node.now, node.now);
         term.planned_move = Some(Box::new(PlannedMove {
@@ -353,14 +354,10 @@ impl Replica {
         let Some(term) = self.role.leader() else { return };
         let Some(planned_move) = &term.planned_move else { return };
         match planned_move.phase {
-            MovePhase::Preparing | MovePhase::Copying => {
-                let seq_for_fence = last.saturating_sub(FENCE_LAG_MAX).max(term.first);
-                let has_capacity =
-                    node.fenced.contains(&self.partition) || node.fenced.len() < node.timing().fences_max;
-                if has_capacity && term.target_has_log(node.me(), &planned_move.to, seq_for_fence, true) {
-                    node.fenced.insert(self.partition);
-                    self.enter_phase(node, MovePhase::Fenced);
-                    self.advance_move(node);
+            MovePhase::Preparing if self.is_ready_for_fence(node) => self.fence(node),
+            MovePhase::Copying if self.is_ready_for_fence(node) => {
+                if node.queues.fences.insert(self.partition) {
+                    node.timers.set_by(Timer::Moves, node.now);
                 }
             }
             MovePhase::Fenced => {
@@ -370,8 +367,29 @@ impl Replica {
                     self.propose_move(node);
                 }
             }
-            MovePhase::Proposed | MovePhase::Committed | MovePhase::Aborted => {}
+            _ => {}
         }
+    }
+
+    /// Whether a move has not fenced the partition yet, and its target has nearly the whole log.
+    fn is_ready_for_fence(&self, node: &Node) -> bool {
+        let Some(term) = self.role.leader() else { return false };
+        let Some(planned_move) = &term.planned_move else { return false };
+        let seq = self.log.last().seq.saturating_sub(FENCE_LAG_MAX).max(term.first);
+        !planned_move.is_fenced() && term.target_has_log(node.me(), &planned_move.to, seq, true)
+    }
+
+    /// Fences the partition in its turn. A target that has fallen behind meanwhile queues it again later.
+    pub(crate) fn fence_after_copy(&mut self, node: &mut Node) {
+        if self.is_ready_for_fence(node) {
+            self.fence(node);
+        }
+    }
+
+    fn fence(&mut self, node: &mut Node) {
+        node.fenced.insert(self.partition);
+        self.enter_phase(node, MovePhase::Fenced);
+        self.advance_move(node);
     }
 
     /// Proposes the claim of the move. After this the move cannot be aborted: it succeeds, or another claim is decided

@@ -17,7 +17,9 @@ use crate::in_flight::{InFlight, LinkTimes};
 use crate::lease::{LeaseRules, LeaseTable};
 use crate::message::{Envelope, Message};
 use crate::options::{OwnershipOptions, Timing};
+use crate::pace::Pace;
 use crate::peers::PeerActivity;
+use crate::queues::WorkQueues;
 use crate::request::{Reply, Token, WriteOutcome};
 use crate::set_back::SetBackDetector;
 use crate::stats::Stats;
@@ -146,10 +148,8 @@ pub(crate) struct Node {
     rng: Rng,
     pub(crate) stats: Stats,
     pub(crate) desired: Arc<Wishes>,
-    /// Led partitions that wait for capacity to start a move with joiners.
-    pub(crate) queued_copy_moves: BTreeSet<Partition>,
-    /// Led partitions that wait for capacity to start a move that only reorders their owners.
-    pub(crate) queued_reorder_moves: BTreeSet<Partition>,
+    pub(crate) queues: WorkQueues,
+    pub(crate) pace: Pace,
     /// Led partitions that are being copied.
     pub(crate) copy_slots: CopySlots,
     /// Partitions that are fenced, or have reserved capacity for a fence. A partition that was handed over stays here
@@ -221,8 +221,8 @@ impl Node {
             rng: Rng::new(options.seed ^ options.generation.rotate_left(32)),
             stats: Stats::default(),
             desired: Arc::default(),
-            queued_copy_moves: BTreeSet::new(),
-            queued_reorder_moves: BTreeSet::new(),
+            queues: WorkQueues::default(),
+            pace: Pace::default(),
             copy_slots: CopySlots::new(options.timing.copies_max),
             fenced: BTreeSet::new(),
             led: BTreeSet::new(),
@@ -292,6 +292,11 @@ impl Node {
     /// Whether a peer has replied to nothing for a whole lease, during which this process was running.
     pub(crate) fn is_silent(&self, peer: &Owner) -> bool {
         self.awake_since + self.timing().lease <= self.now && self.peers.is_silent(self.now, peer)
+    }
+
+    /// Whether the owners that are not silent are a quorum.
+    pub(crate) fn may_reach_quorum(&self, claim: &Claim) -> bool {
+        claim.owners.iter().filter(|owner| !self.is_silent(owner)).count() >= claim.majority()
     }
 
     /// The first pause before an unanswered message to this peer is repeated: twice the time of its last append, within

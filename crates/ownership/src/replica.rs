@@ -278,8 +278,8 @@ impl Replica {
         node.led.remove(&self.partition);
         node.copy_slots.end(self.partition);
         node.fenced.remove(&self.partition);
-        node.queued_copy_moves.remove(&self.partition);
-        node.queued_reorder_moves.remove(&self.partition);
+        node.queues.copy_moves.remove(&self.partition);
+        node.queues.reorder_moves.remove(&self.partition);
         node.timers.cancel(&Timer::PrimaryDuties(self.partition));
         node.idle_duties.cancel(&self.partition);
         node.timers.cancel(&Timer::ReviewMove(self.partition));
@@ -487,6 +487,7 @@ impl Replica {
             move_obstacle: self.move_obstacle(node),
             is_served_here: self.is_served_here(node),
             behind: self.role.leader().map_or_else(Vec::new, |term| term.behind(self.commit)),
+            unconfirmed: self.role.leader().map_or_else(Vec::new, |term| term.unconfirmed(self.commit)),
         }
     }
 

@@ -213,6 +213,12 @@ impl LeaderTerm {
         owners.filter(|(_, progress)| is_behind(progress)).map(|(owner, _)| owner.clone()).collect()
     }
 
+    /// The owners that have not confirmed the log up to `seq`.
+    pub(crate) fn unconfirmed(&self, seq: u64) -> Vec<Owner> {
+        let owners = self.progress.iter().filter(|(owner, _)| self.claim.names(owner));
+        owners.filter(|(_, progress)| progress.matched < seq).map(|(owner, _)| owner.clone()).collect()
+    }
+
     /// Whether so many owners have a full disk that no write can be committed.
     fn has_too_many_full_disks(&self, node: &Node) -> bool {
         let owners = self.progress.iter().filter(|(owner, _)| self.claim.names(owner));

@@ -143,8 +143,11 @@ impl Replica {
         if candidate == node.me() || node.is_silent(candidate) {
             return false;
         }
-        let last_step = node.peers.last_election_step(candidate).unwrap_or_default();
-        node.now < voted_at.max(last_step) + node.timing().lease * STALLED_CANDIDATE_LEASES
+        let last_step = node.peers.last_election_step(candidate);
+        // An impaired candidate may be cut off, so only its progress counts.
+        let is_impaired = node.desired.impaired.contains(candidate);
+        let at_work = if is_impaired { last_step } else { last_step.max(Some(voted_at)) };
+        at_work.is_some_and(|at| node.now < at + node.timing().lease * STALLED_CANDIDATE_LEASES)
     }
 
     /// Whether this node is impaired, and a healthy owner is working through its elections.

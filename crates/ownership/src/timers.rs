@@ -9,7 +9,7 @@ pub(crate) enum Timer {
     RequestLeases,
     /// When the last lease granted to this owner expires.
     GrantEnds(Owner),
-    /// When to start queued moves.
+    /// When to start queued moves and copies.
     Moves,
     /// When a primary has to send appends, heartbeats or copy orders, or to advance its move.
     PrimaryDuties(Partition),

@@ -127,7 +127,7 @@ pub fn scenarios() -> Vec<Scenario> {
     let random = [
         drawn(
             "broken-links",
-            "links between five nodes are broken for 30 s; seeds 0 to 9,607 are all sets of links",
+            "links between five nodes are broken for 30 s; seeds 0 to 19,215 are all sets of links, with three and five copies",
             links::broken_links,
         ),
         drawn(

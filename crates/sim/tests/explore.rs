@@ -22,12 +22,12 @@ fn assert_clean(runs: u64, run: impl Fn(u64) -> Outcome + Sync) {
 fn partition_is_served_despite_broken_links_if_an_owner_reaches_a_majority() {
     let sets = links::link_sets(3);
     assert_clean(sets.len() as u64, |seed| {
-        links::play_broken(options(seed), 3, &sets[seed as usize]).outcome
+        links::play_broken(options(seed), 3, 3, &sets[seed as usize]).outcome
     });
 }
 
 #[test]
 fn simulated_five_node_cluster_has_no_violation_despite_broken_links() {
     let step = links::link_set_count() / 12;
-    assert_clean(12, |run| links::broken_links(options(run * step)).outcome);
+    assert_clean(24, |run| links::broken_links(options(run * step)).outcome);
 }

@@ -244,9 +244,8 @@ pub struct NodeView {
     pub file_weight: Option<u32>,
     /// The node's store id.
     pub store: String,
-    /// A fault of the node: `disk_full`, `disk_slow`, `store_fails`, `cpu_starved`, `data_port_blocked`, `link_flaps` or
-    /// `crash_loop`. During the fault, other owners lead the
-    /// node's partitions.
+    /// A fault of the node: `disk_full`, `disk_slow`, `store_fails`, `cpu_starved`, `data_port_blocked`, `link_flaps`,
+    /// `crash_loop`, `compacting` or `cut_off`. During the fault, other owners lead the node's partitions.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub impaired: Option<String>,
     /// The address of the node's data listener.

@@ -82,13 +82,11 @@ fn ignored_health(members: &MembersView, map: &MapView) -> Finding {
 /// The state of each node, of the list and of the moves.
 pub(super) fn node_findings(members: &MembersView, map: &MapView) -> Vec<Finding> {
     let is_supervised = members.protocol().supervises_backends();
-    // A drained or evicted node that owns nothing is not a problem.
-    let is_unavailable = |node: &&NodeView| {
-        !is_supervised && node.health != "alive" && (node.owned > 0 || node.phase == "active")
-    };
-    let mut findings: Vec<_> =
-        map.nodes.iter().filter(is_unavailable).map(|node| unavailable_node(node, members, map)).collect();
-    findings.extend(map.nodes.iter().filter_map(impaired_node));
+    // A drained or evicted node that owns nothing has no findings.
+    let in_use = || map.nodes.iter().filter(|node| node.owned > 0 || node.phase == "active");
+    let unavailable = in_use().filter(|node| !is_supervised && node.health != "alive");
+    let mut findings: Vec<_> = unavailable.map(|node| unavailable_node(node, members, map)).collect();
+    findings.extend(in_use().filter_map(impaired_node));
     findings.extend(members.backends.as_ref().and_then(unusable_list));
     if let Some(claims) = &map.claims {
         findings.extend((claims.held_back > 0).then(|| held_back(claims, &members.asked)));

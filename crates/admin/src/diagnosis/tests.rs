@@ -167,6 +167,20 @@ fn compacting_node_is_a_problem_so_that_no_second_node_is_stopped() {
 }
 
 #[test]
+fn removed_node_that_owns_nothing_has_no_findings() {
+    let mut map = MapView { nodes: ["n1", "n2", "n3", "n4"].map(node).into(), ..map() };
+    map.nodes[3].impaired = Some("crash_loop".to_owned());
+    map.nodes[3].health = "dead".to_owned();
+    map.nodes[3].phase = "evicted".to_owned();
+    for (owned, has_findings) in [(1, true), (0, false)] {
+        map.nodes[3].owned = owned;
+        let findings = of_reports(&NodeReports::default(), &[], &map);
+        let is_named = findings.iter().any(|finding| finding.subject.backend() == Some("n4"));
+        assert_eq!(is_named, has_findings, "{findings:?}");
+    }
+}
+
+#[test]
 fn node_with_a_data_disk_unknown_to_the_cluster_is_reported() {
     let map = MapView { nodes: ["n1", "n2", "n3", "n4"].map(node).into(), ..map() };
     let report = |store: &str| HereView { store: Some(store.to_owned()), ..HereView::default() };

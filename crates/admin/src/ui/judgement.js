@@ -10,7 +10,7 @@ const STATE_WORDS = { alive: 'Up', suspect: 'Not responding', failing: 'Not resp
 const IMPAIRED_WORDS = {
   disk_full: 'disk full', disk_slow: 'disk slow', store_fails: 'disk fails', cpu_starved: 'short of CPU time',
   data_port_blocked: 'data port blocked', link_flaps: 'link flaps', crash_loop: 'keeps crashing',
-  compacting: 'compacting',
+  compacting: 'compacting', cut_off: 'cut off',
 };
 /* The icon and colour for each level of the listener. */
 const LEVELS = { problem: 'bad', warning: 'warn', leaving: 'busy', ok: 'fine', idle: 'note' };

@@ -78,6 +78,7 @@ const AWAITED_WORDS = {
   cpu_starved: 'it gets too little CPU time; find what takes it',
   data_port_blocked: 'other nodes cannot connect to its data port; open the port in the firewall',
   link_flaps: 'it fell silent again and again',
+  cut_off: 'it does not reach a quorum of the other owners; check the network',
   crash_loop: 'it keeps crashing; find the cause in its messages',
   compacting: 'it compacts its database; wait, and stop no other node meanwhile',
   store_fails: 'its disk fails; replace it',

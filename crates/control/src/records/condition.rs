@@ -30,11 +30,13 @@ pub enum Impairment {
     CrashLoop,
     /// The node compacts its database, or is about to.
     Compacting,
+    /// The node does not reach a quorum of the owners of a partition, although they are alive.
+    CutOff,
 }
 
 impl Impairment {
     /// All values, in the order of their numbers in a record.
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::DiskFull,
         Self::DiskSlow,
         Self::StoreFails,
@@ -43,6 +45,7 @@ impl Impairment {
         Self::LinkFlaps,
         Self::CrashLoop,
         Self::Compacting,
+        Self::CutOff,
     ];
 
     /// The stable name, in JSON and in metrics.
@@ -57,6 +60,7 @@ impl Impairment {
             Self::LinkFlaps => "link_flaps",
             Self::CrashLoop => "crash_loop",
             Self::Compacting => "compacting",
+            Self::CutOff => "cut_off",
         }
     }
 
@@ -87,6 +91,10 @@ impl Impairment {
             ),
             Self::CrashLoop => ("it keeps crashing", "find the cause in its messages before each crash"),
             Self::Compacting => ("it compacts its database", "wait, and stop no other node meanwhile"),
+            Self::CutOff => (
+                "it does not reach a quorum of the other owners",
+                "check that `listen.peer` of the other nodes can be reached from it, and the other way",
+            ),
         }
     }
 

@@ -18,7 +18,7 @@ use ringway_control::Impairment;
 use ringway_control::flapping::FlapDamper;
 use ringway_member::clock::Clock;
 use ringway_ownership::{
-    Admission, Claim, CopyProgress, Envelope, Event, ForceRefusal, ImportOrder, Message, MovePhase,
+    Admission, Claim, CopyProgress, Envelope, Event, ForceRefusal, ImportOrder, Load, Message, MovePhase,
     Ownership, Reply, Role, Token, Wishes, WriteOutcome, WriteRequest, Written,
 };
 use ringway_proxy::edge::CpuUse;
@@ -195,6 +195,7 @@ pub(crate) struct Engine<S> {
     pub(crate) compaction: CompactionStage,
     pub(crate) is_disk_full: bool,
     pub(crate) is_disk_faulty: bool,
+    pub(crate) is_cut_off: bool,
     pub(crate) flap_damper: FlapDamper,
     pub(crate) unwritten: UnwrittenBytes,
     pub(crate) disk_watch: DiskWatch,
@@ -567,12 +568,22 @@ impl<S: ReplicaStore> Engine<S> {
                 "nothing was written for {hang_duration:?} although there is room: the disk hangs"
             )));
         }
+        self.is_cut_off = self.ownership.check_cut_off(now);
         self.update_health(now);
+        self.update_pace(now);
         self.links.close_idle();
         self.operator_log.write();
         let gauges = self.gauges(now);
         self.outputs.counters.set_gauges(gauges);
         Ok(())
+    }
+
+    /// Tells the protocol how much CPU time the requests leave. A move costs time at all its nodes.
+    fn update_pace(&mut self, now: Duration) {
+        let nodes = self.links.cpu_reports.recent(now).into_iter().chain(CpuUse::latest());
+        let wait_percent = nodes.map(|cpu_use| cpu_use.wait_percent).max().unwrap_or(0);
+        let has_requests = self.outputs.permits.take_requests();
+        self.ownership.handle_load(now, Load { has_requests, wait_percent });
     }
 
     /// Tells the protocol and gossip about a fault of this node. Other owners then lead its partitions.
@@ -587,7 +598,9 @@ impl<S: ReplicaStore> Engine<S> {
         if std::mem::replace(&mut self.is_disk_faulty, fault.is_some()) != fault.is_some() {
             self.ownership.handle_disk_sick(now, fault.is_some());
         }
-        let impairment = if is_disk_full && !is_compacting { Some(Impairment::DiskFull) } else { fault };
+        let fault = if is_disk_full && !is_compacting { Some(Impairment::DiskFull) } else { fault };
+        // A node that is cut off keeps the partitions that it can serve. The others only hand none to it.
+        let impairment = fault.or(self.is_cut_off.then_some(Impairment::CutOff));
         let publish_if_changed =
             |published: &mut Option<Impairment>| std::mem::replace(published, impairment) != impairment;
         if !self.outputs.impaired.send_if_modified(publish_if_changed) {

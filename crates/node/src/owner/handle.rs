@@ -23,6 +23,9 @@ use super::stats::{Counters, OwnerStats};
 use crate::peer::seal::Sealer;
 use crate::replica::PartitionStats;
 
+/// The pauses for which a report waits for the confirmations of entries in flight.
+const CONFIRMATION_PAUSES: [Duration; 3] =
+    [Duration::from_millis(10), Duration::from_millis(60), Duration::from_millis(330)];
 /// Pause between two checks of a hand-over.
 const HAND_OVER_PERIOD: Duration = Duration::from_millis(20);
 /// A hand-over ends when no other owner could take the remaining partitions for this long. The last running node of a
@@ -197,18 +200,56 @@ impl OwnerHandle {
         self.events.subscribe()
     }
 
+    /// Notes that a request for a key has arrived, so that moves and copies yield.
+    pub(crate) fn note_request(&self) {
+        self.read_permits.note_request();
+    }
+
     /// The fault of this node, if there is one. Other owners then lead this node's partitions.
     #[must_use]
     pub fn impaired(&self) -> watch::Receiver<Option<Impairment>> {
         self.impaired.clone()
     }
 
-    /// Every partition in which this node has a role, ascending. Empty after the node has stopped.
+    /// Every partition in which this node has a role, ascending. Empty after the node has stopped. An owner is `behind`
+    /// unless it has confirmed all that was committed before this call.
     pub async fn partitions(&self) -> Vec<PartitionReport> {
         let statuses = self.query(|ownership, _| ownership.partitions().collect::<Vec<_>>()).await;
-        let report =
-            |status: PartitionStatus| PartitionReport { stats: (self.stats_of)(status.partition), status };
-        statuses.unwrap_or_default().into_iter().map(report).collect()
+        let mut statuses = statuses.unwrap_or_default();
+        self.await_confirmations(&mut statuses).await;
+        let report = |mut status: PartitionStatus| {
+            status.behind.extend(status.unconfirmed.iter().cloned());
+            status.behind.sort_unstable();
+            status.behind.dedup();
+            PartitionReport { stats: (self.stats_of)(status.partition), status }
+        };
+        statuses.into_iter().map(report).collect()
+    }
+
+    /// Gives entries in flight some time to arrive, and updates `unconfirmed`.
+    async fn await_confirmations(&self, statuses: &mut [PartitionStatus]) {
+        let has_entries_in_flight =
+            |status: &PartitionStatus| status.unconfirmed.iter().any(|owner| !status.behind.contains(owner));
+        let mut open = Vec::from_iter(statuses.iter_mut());
+        for pause in CONFIRMATION_PAUSES {
+            open.retain(|status| has_entries_in_flight(status));
+            if open.is_empty() {
+                return;
+            }
+            tokio::time::sleep(pause).await;
+            let commits = Vec::from_iter(open.iter().map(|status| (status.partition, status.commit.seq)));
+            let ask = move |ownership: &Ownership, _| {
+                Vec::from_iter(
+                    commits.into_iter().map(|(partition, seq)| ownership.unconfirmed(partition, seq)),
+                )
+            };
+            let Ok(results) = self.query(ask).await else { return };
+            for (status, unconfirmed) in open.iter_mut().zip(results) {
+                if let Some(unconfirmed) = unconfirmed {
+                    status.unconfirmed = unconfirmed;
+                }
+            }
+        }
     }
 
     /// One partition; `None` when this node has no role in it.

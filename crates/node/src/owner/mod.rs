@@ -43,6 +43,7 @@ use std::time::Duration;
 use ringway_control::Impairment;
 use ringway_control::early_crashes::{STEADY_AFTER, must_start_impaired};
 use ringway_control::flapping::FlapDamper;
+use ringway_control::plane::CLAIMED_PARTITIONS_MAX;
 use ringway_member::Keyring;
 use ringway_member::clock::Clock;
 use ringway_ownership::{Ownership, OwnershipOptions, Recovered, Timing, Wishes};
@@ -227,7 +228,8 @@ impl OwnerThreads {
         let (failure, _) = watch::channel(None);
         let (claims, decided) = (Arc::new(ClaimMailbox::default()), Arc::new(ClaimMailbox::default()));
         let events = broadcast::Sender::new(EVENTS_BEHIND_MAX);
-        let read_permits = Arc::new(ReadPermitTable::new(snapshot.load().settings().partitions));
+        // The node may yet adopt another number of partitions than its first map has.
+        let read_permits = Arc::new(ReadPermitTable::new(CLAIMED_PARTITIONS_MAX));
         let sealer = Sealer::new(parts.cluster, me.clone(), &parts.keyring);
         let stored = Arc::clone(&store);
         let handle = OwnerHandle {
@@ -414,6 +416,7 @@ impl<S: ReplicaStore> EngineThread<S> {
             compaction: CompactionStage::Idle,
             is_disk_full: false,
             is_disk_faulty: starts_impaired,
+            is_cut_off: false,
             flap_damper: FlapDamper::default(),
             unwritten: UnwrittenBytes::default(),
             disk_watch: DiskWatch::new(starts_impaired),

@@ -2,12 +2,12 @@
 //! read them without asking the engine.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use ringway_member::clock::Clock;
 use ringway_ownership::ReadPermit;
-use ringway_topology::{Epoch, Partition, PartitionCount};
+use ringway_topology::{Epoch, Partition};
 
 /// The read permit of every partition, in memory that all threads share.
 ///
@@ -25,6 +25,8 @@ use ringway_topology::{Epoch, Partition, PartitionCount};
 #[derive(Debug)]
 pub(crate) struct ReadPermitTable {
     slots: Box<[Slot]>,
+    /// Whether a request has arrived since the engine last asked. Most reads do not pass the engine.
+    has_requests: AtomicBool,
 }
 
 /// *Invariant*: `until` belongs to `epoch` or is zero. The writer must set `until` to zero before it changes `epoch`,
@@ -37,8 +39,18 @@ struct Slot {
 }
 
 impl ReadPermitTable {
-    pub(crate) fn new(partitions: PartitionCount) -> Self {
-        Self { slots: (0..partitions.get()).map(|_| Slot::default()).collect() }
+    pub(crate) fn new(partitions: u32) -> Self {
+        Self {
+            slots: (0..partitions).map(|_| Slot::default()).collect(),
+            has_requests: AtomicBool::new(false),
+        }
+    }
+
+    /// Notes a request. Only the first one of a second writes to the memory that the workers share.
+    pub(crate) fn note_request(&self) {
+        if !self.has_requests.load(Ordering::Relaxed) {
+            self.has_requests.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Whether reads of the partition at this epoch may be served at this moment. If the result is false, the caller
@@ -83,6 +95,11 @@ impl ReadPermitWriter {
     pub(crate) fn set(&mut self, permit: ReadPermit) {
         self.0.set(permit);
     }
+
+    /// Whether a request has arrived since the last call.
+    pub(crate) fn take_requests(&mut self) -> bool {
+        self.0.has_requests.swap(false, Ordering::Relaxed)
+    }
 }
 
 impl Drop for ReadPermitWriter {
@@ -97,7 +114,7 @@ mod tests {
 
     #[test]
     fn read_permit_ends_on_expiry_revocation_or_engine_shutdown() {
-        let table = Arc::new(ReadPermitTable::new(PartitionCount::new(8).unwrap()));
+        let table = Arc::new(ReadPermitTable::new(8));
         let mut permits = ReadPermitWriter(Arc::clone(&table));
         let permit =
             |epoch: u64, until: Duration| ReadPermit { partition: Partition(3), epoch: Epoch(epoch), until };
@@ -124,7 +141,7 @@ mod tests {
     #[test]
     fn read_permit_is_never_seen_with_the_expiry_time_of_another_epoch() {
         const EPOCHS: u64 = 200_000;
-        let table = Arc::new(ReadPermitTable::new(PartitionCount::new(8).unwrap()));
+        let table = Arc::new(ReadPermitTable::new(8));
         let later = Clock::now() + Duration::from_secs(600);
         let until = |epoch: u64| if epoch.is_multiple_of(10) { later } else { Duration::from_nanos(1) };
         let reader = {

@@ -42,20 +42,29 @@ pub fn link_set_count() -> u64 {
     LINK_SETS.len() as u64
 }
 
-/// Breaks the set of links with the number `options.seed`, counted modulo [`link_set_count`].
+/// Breaks the set of links with the number `options.seed`, counted modulo [`link_set_count`]. The first round through the
+/// sets has three copies, and the second one five.
 #[must_use]
 pub fn broken_links(options: ExploreOptions) -> ClusterScenarioOutcome {
     let set = (options.seed % link_set_count()) as usize;
-    play_broken(options, NODES, &LINK_SETS[set])
+    let round = options.seed / link_set_count();
+    let replicas = if round.is_multiple_of(2) { 3 } else { NODES };
+    play_broken(options, NODES, replicas, &LINK_SETS[set])
 }
 
 /// Breaks these links for a while, in a healthy cluster of `nodes` nodes.
 #[must_use]
-pub fn play_broken(options: ExploreOptions, nodes: usize, links: &[Link]) -> ClusterScenarioOutcome {
+pub fn play_broken(
+    options: ExploreOptions,
+    nodes: usize,
+    replicas: usize,
+    links: &[Link],
+) -> ClusterScenarioOutcome {
     let scenario = ClusterScenario::new("broken-links", "some links between nodes are broken for 30 s");
-    let scenario = ClusterScenario { operation_gap_max: OPERATION_GAP_MAX, ..scenario }
-        .at(Duration::from_secs(1), ClusterAction::Break(links.to_vec()))
-        .at(Duration::from_secs(1) + BROKEN_FOR, ClusterAction::Mend);
+    let scenario =
+        ClusterScenario { replicas, reports_cuts: true, operation_gap_max: OPERATION_GAP_MAX, ..scenario }
+            .at(Duration::from_secs(1), ClusterAction::Break(links.to_vec()))
+            .at(Duration::from_secs(1) + BROKEN_FOR, ClusterAction::Mend);
     play(&scenario, options, nodes)
 }
 
@@ -186,6 +195,18 @@ mod tests {
                 values > 10 && bytes / LARGE_VALUE_BYTES as u64 <= 2 * values,
                 "{values} values, {bytes} bytes"
             );
+        }
+    }
+
+    #[test]
+    fn only_node_that_reaches_a_quorum_takes_each_partition_over_once() {
+        let all_but_hub = Vec::from_iter(links(NODES - 1));
+        for seed in 0..3 {
+            let options = ExploreOptions { seed, ..ExploreOptions::default() };
+            let outcome = play_broken(options, NODES, NODES, &all_but_hub).outcome;
+            assert_eq!(outcome.violation, None);
+            let takeovers = outcome.tally.counts["takeover"];
+            assert!(takeovers <= 32, "{takeovers} takeovers of 32 partitions");
         }
     }
 

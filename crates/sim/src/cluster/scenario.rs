@@ -100,6 +100,10 @@ pub struct ClusterScenario {
     pub nodes_min: usize,
     /// The nodes that form the cluster.
     pub founders: Founders,
+    /// Number of copies of every partition.
+    pub replicas: usize,
+    /// Whether nodes tell the cluster that they are cut off. Other scenarios need nodes that get the lead back at once.
+    pub reports_cuts: bool,
     /// The initial network conditions.
     pub conditions: NetworkConditions,
     /// The bandwidth of each node. With a limit, some values are large, and flapping nodes give the lead up.
@@ -147,6 +151,8 @@ impl ClusterScenario {
             nodes: 5,
             nodes_min: NODES_MIN,
             founders: Founders::AllBut(0),
+            replicas: 3,
+            reports_cuts: false,
             conditions: fair(),
             bytes_per_second: None,
             clocks_apart: false,

@@ -36,8 +36,6 @@ const REST_DURATION: Duration = Duration::from_secs(3);
 /// After a cut ends, each side still spreads its old suspicions of the other. All of them are refuted within this time,
 /// which is the target for healed halves in [`crate::gossip::targets`].
 const HEALED_WITHIN: Duration = Duration::from_secs(10);
-/// Number of copies of every partition.
-const REPLICAS: usize = 3;
 /// Smallest number of partitions in a cluster.
 const PARTITIONS_MIN: u32 = 32;
 /// Smallest number of partitions for each node.
@@ -133,7 +131,7 @@ impl<'a> ClusterScenarioRun<'a> {
             node: NodeOptions {
                 timing: Timing { log_entries_max: scenario.log_entries_max, ..Timing::default() },
             },
-            ..world_options(options, (founders, nodes), partitions, REPLICAS, replace_after)
+            ..world_options(options, (founders, nodes), partitions, scenario.replicas, replace_after)
         });
         world.network.bytes_per_second = scenario.bytes_per_second;
         if scenario.bytes_per_second.is_some() {
@@ -340,6 +338,9 @@ impl<'a> ClusterScenarioRun<'a> {
     fn check(&mut self) {
         self.cluster.drained();
         self.cluster.world.damp_flapping();
+        if self.scenario.reports_cuts {
+            self.cluster.world.report_cuts();
+        }
         self.cluster.world.check();
         self.check_service();
         self.check_deaths();

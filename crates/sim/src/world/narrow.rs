@@ -1,4 +1,4 @@
-//! Large values on narrow links, and nodes whose links flap.
+//! Large values on narrow links, and nodes whose links flap or are cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,12 +24,14 @@ const LARGE_EVERY: u64 = 16;
 /// Size of a message without its entries, roughly.
 const MESSAGE_BYTES: usize = 100;
 
-/// What only a world with narrow links needs.
+/// What only a world with narrow or broken links needs.
 #[derive(Debug, Default)]
 pub(super) struct NarrowLinks {
     large_entries: BTreeSet<(Partition, Position)>,
     /// By node and generation, with whether the node counts as flapping.
     dampers: BTreeMap<(ProcessIndex, u64), (FlapDamper, bool)>,
+    /// By node and generation: the time of the next check, and whether the node counts as cut off.
+    cut_checks: BTreeMap<(ProcessIndex, u64), (Duration, bool)>,
 }
 
 impl World {
@@ -69,6 +71,25 @@ impl World {
             }
         }
         self.network.queue(self.now, link, bytes, delay)
+    }
+
+    /// Lets each node tell the cluster whether it is cut off, once a second.
+    pub fn report_cuts(&mut self) {
+        for index in 0..self.nodes.len() {
+            let node = &mut self.nodes[index];
+            let (due_at, was_cut_off) =
+                self.narrow_links.cut_checks.entry((index, node.generation)).or_default();
+            if self.now < *due_at || !node.is_awake() {
+                continue;
+            }
+            *due_at = self.now + Duration::from_secs(1);
+            let Some(engine) = &mut node.engine else { continue };
+            let is_cut_off = engine.check_cut_off(node.clock.at(self.now));
+            if std::mem::replace(was_cut_off, is_cut_off) != is_cut_off {
+                self.order(index, Command::Impaired(is_cut_off.then_some(Impairment::CutOff)));
+            }
+            self.drive(index);
+        }
     }
 
     /// Lets other owners lead the partitions of nodes that keep losing the lead, as a node does once a second.
