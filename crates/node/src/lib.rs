@@ -65,7 +65,7 @@ pub use node::{KEY_PATH, Node, NodeError, NodeOptions, NodeParts};
 pub use owner::{
     CompactionStage, ForceOutcome, OwnerError, OwnerHandle, OwnerOptions, OwnerParts, PartitionReport,
 };
-pub use peer::{EXPORT_PATH, MESSAGES_PATH, VALUE_PATH};
+pub use peer::{CHANGES_PATH, EXPORT_PATH, MESSAGES_PATH, VALUE_PATH};
 pub use precondition::{Etag, EtagList, FailedPrecondition, Precondition};
 pub use problem::NodeRefusal;
 pub use readmission::Readmission;

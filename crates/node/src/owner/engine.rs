@@ -532,7 +532,10 @@ impl<S: ReplicaStore> Engine<S> {
         // A copy starts only after the store has all earlier batches: one of them may drop the partition's old data.
         if self.batches_in_flight < BATCHES_IN_FLIGHT_MAX {
             self.unwritten.nothing_collected();
-            self.pending_imports.drain(..).for_each(|order| self.imports.start(order));
+            for order in self.pending_imports.drain(..) {
+                let applied = self.ownership.visible(order.partition).map(|visible| visible.at_least.seq);
+                self.imports.start(order, applied.filter(|seq| *seq > 0));
+            }
         }
     }
 

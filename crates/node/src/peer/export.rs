@@ -1,4 +1,5 @@
-//! Sending a copy of a partition: the response to a request on [`EXPORT_PATH`](super::EXPORT_PATH).
+//! Sending a copy of a partition: the response to a request on [`EXPORT_PATH`](super::EXPORT_PATH) or
+//! [`CHANGES_PATH`](super::CHANGES_PATH).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-use super::seal::FrameSeal;
+use super::seal::{CopyRequest, FrameSeal};
 use super::stream::FrameBody;
 use crate::owner::stats::{CopyOutcome, Counters};
 use crate::replica::{Export, ExportFrame};
@@ -24,6 +25,7 @@ const RECEIVER_STALL_MAX: Duration = Duration::from_secs(15);
 /// When the store fails or the receiver stalls, the body ends early. The receiver notices the missing end frame.
 pub(crate) fn send<E: Export + 'static>(
     runtime: &Handle,
+    request: CopyRequest,
     export: E,
     seal: FrameSeal,
     counters: Arc<Counters>,
@@ -31,7 +33,7 @@ pub(crate) fn send<E: Export + 'static>(
 ) -> FrameBody {
     let (frames, body) = FrameBody::channel(FRAMES_WAITING_MAX);
     runtime.spawn(async move {
-        let outcome = match send_frames(export, seal, &frames, &counters).await {
+        let outcome = match send_frames(&request, export, seal, &frames, &counters).await {
             Ok(outcome) => outcome,
             Err(why) => {
                 tracing::warn!(%why, "sending a copy of a partition failed");
@@ -45,13 +47,19 @@ pub(crate) fn send<E: Export + 'static>(
 }
 
 async fn send_frames<E: Export>(
+    request: &CopyRequest,
     mut export: E,
     mut seal: FrameSeal,
     frames: &mpsc::Sender<Bytes>,
     counters: &Counters,
 ) -> Result<CopyOutcome, String> {
     let mut unsent = Vec::new();
-    while let Some(frame) = export.next().await.map_err(|error| error.to_string())? {
+    while let Some(mut frame) = export.next().await.map_err(|error| error.to_string())? {
+        if let ExportFrame::Value(value) = &mut frame
+            && request.omits(value)
+        {
+            value.value.clear();
+        }
         seal.seal(&mut unsent, |out| frame.encode_to(out)).map_err(|error| error.to_string())?;
         let is_last = matches!(frame, ExportFrame::End { .. });
         if unsent.len() < SEND_BYTES_MIN && !is_last {

@@ -1,5 +1,6 @@
 //! Pulling copies of partitions: each is requested from the partition's primary and built as a staged copy in the
-//! store.
+//! store. A node that has an earlier state of the partition gets only the later values, and takes the others from its
+//! own store.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,11 +19,11 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
-use super::EXPORT_PATH;
 use super::client::{PeerConnection, PeerError, address, response_error};
 use super::seal::{CopyRequest, FrameSeal, Purpose, STREAM_FRAME_BYTES_MAX, Sealer};
+use super::{CHANGES_PATH, EXPORT_PATH};
 use crate::owner::stats::{CopyOutcome, Counters};
-use crate::replica::{ExportFrame, Import, ReplicaStore};
+use crate::replica::{ExportFrame, ExportedValue, Import, ReplicaStore};
 
 /// Longest time until the source begins its response. Before that, the source has to open a snapshot.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -81,15 +82,16 @@ pub(crate) struct ActiveImport {
 }
 
 impl<S: ReplicaStore> Imports<S> {
-    /// Starts to pull a copy. An earlier copy of the same partition is cancelled.
-    pub(crate) fn start(&mut self, order: ImportOrder) {
+    /// Starts to pull a copy. An earlier copy of the same partition is cancelled. `applied`: the seq up to which the store
+    /// has applied the partition's log, if it has data of the partition.
+    pub(crate) fn start(&mut self, order: ImportOrder, applied: Option<u64>) {
         let ImportOrder { partition, tag } = order;
         if let Some(earlier) = self.active.remove(&partition) {
             self.cancel_one(partition, earlier);
         }
         let (cancel, cancelled) = oneshot::channel();
         let task = ImportTask { shared: Arc::clone(&self.shared), partition, tag: tag.clone() };
-        self.runtime.spawn(task.run(cancelled));
+        self.runtime.spawn(task.run(applied, cancelled));
         self.active.insert(partition, ActiveImport { tag, cancel });
     }
 
@@ -126,10 +128,15 @@ pub(crate) struct IdleConnections(Mutex<Vec<PeerConnection<Full<Bytes>>>>);
 
 impl IdleConnections {
     /// Requests a copy on an idle connection or on a new one.
-    async fn post(&self, addr: SocketAddr, request: Vec<u8>) -> Result<ExportResponse, PeerError> {
+    async fn post(
+        &self,
+        addr: SocketAddr,
+        path: &'static str,
+        request: Vec<u8>,
+    ) -> Result<ExportResponse, PeerError> {
         let request = Bytes::from(request);
         if let Some(mut connection) = self.take(addr) {
-            match connection.post(EXPORT_PATH, Full::from(request.clone()), RESPONSE_TIMEOUT).await {
+            match connection.post(path, Full::from(request.clone()), RESPONSE_TIMEOUT).await {
                 Ok(response) => return Ok((connection, response)),
                 // The source may just have closed the idle connection.
                 Err(PeerError::Unreachable { .. }) => {}
@@ -137,7 +144,7 @@ impl IdleConnections {
             }
         }
         let mut connection = PeerConnection::open(addr).await?;
-        let response = connection.post(EXPORT_PATH, Full::from(request), RESPONSE_TIMEOUT).await?;
+        let response = connection.post(path, Full::from(request), RESPONSE_TIMEOUT).await?;
         Ok((connection, response))
     }
 
@@ -184,6 +191,16 @@ impl RateLimiter {
     }
 }
 
+/// How an attempt to pull a copy has ended, unless it has failed.
+enum Attempt {
+    /// The copy is staged, with this log position and this size in bytes.
+    Done(Position, u64),
+    /// The copy is large, and no permit is free.
+    NeedsPermit,
+    /// The source sends only whole copies, or this store lacks a value that the source has omitted.
+    NeedsAllValues,
+}
+
 /// The task that pulls one copy.
 struct ImportTask<S> {
     shared: Arc<ImportContext<S>>,
@@ -192,9 +209,9 @@ struct ImportTask<S> {
 }
 
 impl<S: ReplicaStore> ImportTask<S> {
-    async fn run(self, mut cancelled: oneshot::Receiver<()>) {
+    async fn run(self, applied: Option<u64>, mut cancelled: oneshot::Receiver<()>) {
         let outcome = tokio::select! {
-            outcome = self.pull() => Some(outcome),
+            outcome = self.pull(applied) => Some(outcome),
             _ = &mut cancelled => None,
         };
         cancelled.close();
@@ -228,19 +245,22 @@ impl<S: ReplicaStore> ImportTask<S> {
     /// store.
     ///
     /// *Errors*: the reason as text. Nothing of the copy is left in the store.
-    async fn pull(&self) -> Result<(Position, u64), String> {
-        if !self.shared.last_was_large.load(Ordering::Relaxed)
-            && let Some(copied) = self.pull_with(None).await?
-        {
-            return Ok(copied);
+    async fn pull(&self, mut applied: Option<u64>) -> Result<(Position, u64), String> {
+        let mut needs_permit = self.shared.last_was_large.load(Ordering::Relaxed);
+        loop {
+            let permit = if needs_permit { Some(self.await_permit().await?) } else { None };
+            match self.pull_with(permit, applied).await? {
+                Attempt::Done(base, bytes) => return Ok((base, bytes)),
+                Attempt::NeedsPermit => needs_permit = true,
+                Attempt::NeedsAllValues => applied = None,
+            }
         }
+    }
+
+    async fn await_permit(&self) -> Result<OwnedSemaphorePermit, String> {
         loop {
             match timeout(PROGRESS_PERIOD, Arc::clone(&self.shared.permits).acquire_owned()).await {
-                Ok(permit) => {
-                    let permit = permit.map_err(|_| "this node is stopping".to_owned())?;
-                    let copied = self.pull_with(Some(permit)).await?;
-                    return copied.ok_or_else(|| "no permit for a large copy was free".to_owned());
-                }
+                Ok(permit) => return permit.map_err(|_| "this node is stopping".to_owned()),
                 // The update tells the source that this node is only waiting, so that the source does not abort the
                 // move.
                 Err(_) => self.report_progress(CopyProgress::Running { bytes: 0 }),
@@ -248,12 +268,17 @@ impl<S: ReplicaStore> ImportTask<S> {
         }
     }
 
-    /// Pulls the copy; `None` when it needs a permit and none is free.
     async fn pull_with(
         &self,
         mut permit: Option<OwnedSemaphorePermit>,
-    ) -> Result<Option<(Position, u64)>, String> {
-        let (connection, body, seal) = self.request_copy().await?;
+        applied: Option<u64>,
+    ) -> Result<Attempt, String> {
+        let request =
+            CopyRequest::new(self.partition, self.tag.clone()).map_err(|error| error.to_string())?;
+        let request = CopyRequest { applied, ..request };
+        let Some((connection, body, seal)) = self.request_copy(&request).await? else {
+            return Ok(Attempt::NeedsAllValues);
+        };
         let shared = &*self.shared;
         let mut frames = FrameReader::new(body, seal);
         let mut import = shared.store.import(self.partition, self.tag.clone());
@@ -261,7 +286,7 @@ impl<S: ReplicaStore> ImportTask<S> {
         let has_received = Arc::clone(&frames.has_received);
         loop {
             // On a narrow link, one frame can take longer than the protocol waits for a report.
-            let (frame, bytes) = {
+            let (mut frame, bytes) = {
                 let (mut next, written) = (pin!(frames.next()), import.bytes());
                 loop {
                     match tokio::time::timeout(FRAME_REPORT_PERIOD, &mut next).await {
@@ -280,6 +305,12 @@ impl<S: ReplicaStore> ImportTask<S> {
             if let ExportFrame::Start { base, .. } = &frame {
                 self.check_base(*base)?;
             }
+            if let ExportFrame::Value(value) = &mut frame
+                && request.omits(value)
+            {
+                let Some(own) = self.own_value(value).await else { return Ok(Attempt::NeedsAllValues) };
+                value.value = own;
+            }
             let is_last = matches!(frame, ExportFrame::End { .. });
             let is_large = import.bytes() + bytes as u64 > SMALL_COPY_BYTES;
             if is_large || is_last {
@@ -287,7 +318,7 @@ impl<S: ReplicaStore> ImportTask<S> {
             }
             if permit.is_none() && is_large {
                 let Ok(free_permit) = Arc::clone(&shared.permits).try_acquire_owned() else {
-                    return Ok(None);
+                    return Ok(Attempt::NeedsPermit);
                 };
                 permit = Some(free_permit);
             }
@@ -310,7 +341,18 @@ impl<S: ReplicaStore> ImportTask<S> {
         shared.connections.put_back(connection);
         // The next copy may start while the store makes this one durable.
         drop(permit);
-        import.finish().await.map(Some).map_err(|error| format!("the copy is incomplete or damaged: {error}"))
+        let staged = import.finish().await;
+        let (base, bytes) = staged.map_err(|error| format!("the copy is incomplete or damaged: {error}"))?;
+        Ok(Attempt::Done(base, bytes))
+    }
+
+    /// The bytes of an omitted value. `None` if this store has another value, or cannot read its own.
+    async fn own_value(&self, omitted: &ExportedValue) -> Option<Bytes> {
+        let (meta, body) = self.shared.store.get(self.partition, &omitted.key).await.ok()??;
+        if meta.etag != omitted.etag {
+            return None;
+        }
+        Some(body.collect().await.ok()?.to_bytes())
     }
 
     /// Checks the log position of the copy, after which this node continues the log.
@@ -325,21 +367,25 @@ impl<S: ReplicaStore> ImportTask<S> {
     }
 
     /// Requests the copy from its source. Returns the connection, the body of the response, and the keys of its
-    /// frames.
-    async fn request_copy(&self) -> Result<(PeerConnection<Full<Bytes>>, Incoming, FrameSeal), String> {
+    /// frames. `None` if the source does not know the request for changes.
+    async fn request_copy(
+        &self,
+        copy_request: &CopyRequest,
+    ) -> Result<Option<(PeerConnection<Full<Bytes>>, Incoming, FrameSeal)>, String> {
         let (shared, source) = (&*self.shared, &self.tag.source);
         let addr = address(&shared.snapshot, source).map_err(|error| error.to_string())?;
-        let copy_request =
-            CopyRequest::new(self.partition, self.tag.clone()).map_err(|error| error.to_string())?;
+        let path = if copy_request.applied.is_some() { CHANGES_PATH } else { EXPORT_PATH };
         let request = shared.sealer.request(Purpose::Export, source, 0, &copy_request.encode());
         let request = request.map_err(|error| error.to_string())?;
         let (connection, response) =
-            shared.connections.post(addr, request).await.map_err(|error| error.to_string())?;
-        if response.status() != StatusCode::OK {
-            return Err(response_error(addr, response, RESPONSE_TIMEOUT).await.to_string());
+            shared.connections.post(addr, path, request).await.map_err(|error| error.to_string())?;
+        match response.status() {
+            StatusCode::OK => {}
+            StatusCode::NOT_FOUND if path == CHANGES_PATH => return Ok(None),
+            _ => return Err(response_error(addr, response, RESPONSE_TIMEOUT).await.to_string()),
         }
         let seal = shared.sealer.stream(source, &shared.sealer.me, &copy_request.random, None);
-        Ok((connection, response.into_body(), seal))
+        Ok(Some((connection, response.into_body(), seal)))
     }
 
     fn report_progress(&self, progress: CopyProgress) {

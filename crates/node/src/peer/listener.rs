@@ -35,7 +35,7 @@ use super::export::send;
 use super::refusal::PeerRefusal;
 use super::seal::{CopyRequest, OpenedRequest, Purpose, Sealer, ValueRequest};
 use super::stream::{BatchReader, STREAM_DURATION};
-use super::{EXPORT_PATH, MESSAGES_PATH, VALUE_PATH};
+use super::{CHANGES_PATH, EXPORT_PATH, MESSAGES_PATH, VALUE_PATH};
 use crate::owner::engine::{EngineRequest, INBOUND_MESSAGES_MAX};
 use crate::owner::entries::check_entries;
 use crate::owner::stats::Counters;
@@ -222,7 +222,7 @@ impl<S: ReplicaStore> PeerListener<S> {
     ) -> Result<Response<PeerBody>, PeerRefusal> {
         let purpose = match head.uri.path() {
             MESSAGES_PATH => Purpose::Messages,
-            EXPORT_PATH => Purpose::Export,
+            EXPORT_PATH | CHANGES_PATH => Purpose::Export,
             VALUE_PATH => Purpose::Value,
             _ => return Err(PeerRefusal::Path),
         };
@@ -239,9 +239,12 @@ impl<S: ReplicaStore> PeerListener<S> {
                 self.counters.received_bytes.add(bytes.len());
                 let request = self.sealer.open(purpose, &bytes)?;
                 drop((bytes, permit));
-                match purpose {
-                    Purpose::Value => self.value(&request).await,
-                    _ => self.export(&request).await,
+                match head.uri.path() {
+                    VALUE_PATH => self.value(&request).await,
+                    CHANGES_PATH => {
+                        self.export(&request, CopyRequest::decode_with_applied(&request.plaintext)?).await
+                    }
+                    _ => self.export(&request, CopyRequest::decode(&request.plaintext)?).await,
                 }
             }
         }
@@ -319,14 +322,17 @@ impl<S: ReplicaStore> PeerListener<S> {
     }
 
     /// Sends a copy of a partition to another node.
-    async fn export(&self, request: &OpenedRequest) -> Result<Response<PeerBody>, PeerRefusal> {
-        let copy_request = CopyRequest::decode(&request.plaintext)?;
+    async fn export(
+        &self,
+        request: &OpenedRequest,
+        copy_request: CopyRequest,
+    ) -> Result<Response<PeerBody>, PeerRefusal> {
         self.check_export(&copy_request).await?;
         let permit = Arc::clone(&self.exports).try_acquire_owned().map_err(|_| PeerRefusal::Busy)?;
         let export = self.store.export(copy_request.partition).await;
         let export = export.map_err(|error| PeerRefusal::Store(error.to_string()))?;
         let seal = self.sealer.stream(&self.sealer.me, &request.from, &copy_request.random, request.key);
-        let body = send(&self.copies, export, seal, Arc::clone(&self.counters), permit);
+        let body = send(&self.copies, copy_request, export, seal, Arc::clone(&self.counters), permit);
         let mut response = Response::new(boxed(body));
         let content_type = HeaderValue::from_static("application/octet-stream");
         response.headers_mut().insert(header::CONTENT_TYPE, content_type);

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | [`seal`] | encoding and encryption of requests and of export frames |
 //! | [`refusal`] | the reasons for refusing a peer's request |
-//! | [`listener`] | the server of `POST /ringway/v1/messages`, `POST /ringway/v1/export` and `POST /ringway/v1/value` |
+//! | [`listener`] | the server of the paths below |
 //! | [`export`] | sending a copy of a partition |
 //! | [`client`] | connections to other nodes' peer listeners |
 //! | [`stream`] | many batches in one long request: sending and reading |
@@ -31,5 +31,7 @@ pub(crate) mod stream;
 pub const MESSAGES_PATH: &str = "/ringway/v1/messages";
 /// The path for requesting a copy of a partition.
 pub const EXPORT_PATH: &str = "/ringway/v1/export";
+/// The path for requesting a copy without the values that the receiver has already.
+pub const CHANGES_PATH: &str = "/ringway/v1/changes";
 /// The path for requesting one value.
 pub const VALUE_PATH: &str = "/ringway/v1/value";

@@ -22,7 +22,7 @@ use ringway_topology::{ClusterName, Epoch, Owner, Partition};
 
 use super::refusal::PeerRefusal;
 use super::stream::LENGTH_BYTES;
-use crate::replica::FRAME_BYTES_MAX;
+use crate::replica::{ExportedValue, FRAME_BYTES_MAX};
 
 /// The purpose for which the keys of peer traffic are derived from the gossip keyring.
 const KEY_PURPOSE: &[u8; PURPOSE_BYTES] = b"ringway peers v1";
@@ -210,25 +210,40 @@ pub(crate) struct CopyRequest {
     pub(crate) random: [u8; REQUEST_RANDOM_BYTES],
     pub(crate) partition: Partition,
     pub(crate) tag: CopyTag,
+    /// The seq up to which the receiver has applied the log. `None` in a request for all values.
+    pub(crate) applied: Option<u64>,
 }
 
 impl CopyRequest {
     /// A request with new random bytes.
     pub(crate) fn new(partition: Partition, tag: CopyTag) -> Result<Self, getrandom::Error> {
-        Ok(Self { random: random()?, partition, tag })
+        Ok(Self { random: random()?, partition, tag, applied: None })
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = self.random.to_vec();
         put_export(&mut out, self.partition, &self.tag);
+        out.extend(self.applied.into_iter().flat_map(u64::to_be_bytes));
         out
+    }
+
+    /// Reads a request for the changes.
+    pub(crate) fn decode_with_applied(bytes: &[u8]) -> Result<Self, PeerRefusal> {
+        let split = bytes.split_last_chunk();
+        let (request, applied) = split.ok_or_else(|| PeerRefusal::Malformed("it ends too early".into()))?;
+        Ok(Self { applied: Some(u64::from_be_bytes(*applied)), ..Self::decode(request)? })
+    }
+
+    /// Whether the frame of a value has no bytes of it, because the receiver has the value.
+    pub(crate) fn omits(&self, value: &ExportedValue) -> bool {
+        self.applied.is_some_and(|applied| value.etag.version <= applied)
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, PeerRefusal> {
         let split = bytes.split_first_chunk::<REQUEST_RANDOM_BYTES>();
         let (random, rest) = split.ok_or_else(|| PeerRefusal::Malformed("it ends too early".into()))?;
         let (partition, tag) = read_export(rest)?;
-        Ok(Self { random: *random, partition, tag })
+        Ok(Self { random: *random, partition, tag, applied: None })
     }
 }
 
