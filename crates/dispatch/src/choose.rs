@@ -9,7 +9,7 @@ use ringway_route::{
     Affinity, BackendStates, Chooser, HealthView, NodeLoads, PickOutcome, PickReason, PoolKind, Reason,
     Verdict,
 };
-use ringway_topology::{Epoch, Map, NodeEntry, NodeIndex, Partition};
+use ringway_topology::{Epoch, Map, NodeEntry, NodeIndex, Ownership, Partition};
 
 use crate::detour;
 use crate::dispatcher::Dispatcher;
@@ -58,6 +58,9 @@ pub fn choose(dispatcher: &Dispatcher, request: &mut RoutedRequest<'_>) -> Resul
         request.choose_any_partition(dispatcher);
     }
     pool.with_map_and_health(|map, map_stamp, health| {
+        if map.settings().ownership == Ownership::Claimed {
+            request.relocate(map);
+        }
         let view = WorkerView { dispatcher, pool };
         let failed_backends = request.failed_backends(map);
         let newer_claim = request.newer_owners(map);

@@ -2,6 +2,7 @@
 //! early.
 
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -15,6 +16,8 @@ use crate::choose::AttemptTarget;
 use crate::dispatcher::Dispatcher;
 use crate::failover::is_target_outdated;
 use crate::metrics::HoldGuard;
+use crate::nodes::Node;
+use crate::pool::Pool;
 use crate::request::RoutedRequest;
 
 /// The process's capacity for held requests. The lock costs little: only requests that have to wait take it.
@@ -94,7 +97,13 @@ pub(crate) async fn hold_request(
     let held = request.held.insert(held);
     request.progress.held_since = Some(held.since);
     let claimed = pool.with_map(|map| map.settings().ownership == Ownership::Claimed);
+    // The last attempts decide the error, so the end of a hold has the usual pauses.
+    let has_time = Instant::now() + hold::FAILOVER_PAUSE_MAX * 2 < held.until;
+    let has_asked_replica = claimed && target.is_some_and(|target| target.is_detour);
+    let lost_primary =
+        if has_asked_replica && has_time { refusing_primary(pool, request.partition) } else { None };
     let pause = match cause {
+        _ if lost_primary.is_some() => hold::failover_pause(dispatcher.random_word()),
         Reason::Misdirected if !claimed => {
             verdict::misdirected_pause(request.misdirected_count, dispatcher.random_word())
         }
@@ -111,7 +120,8 @@ pub(crate) async fn hold_request(
         return Ok(());
     }
     let view = || pool.with_map(|map| PartitionView::of(map, partition));
-    let recovery_notify = target.map(|target| target.node.pool.recovered());
+    let awaited = lost_primary.as_ref().or(target.map(|target| &target.node));
+    let recovery_notify = awaited.map(|node| node.pool.recovered());
     let map_changes = pool.map_changes.clone();
     let wake_reason =
         wait_for_change(map_changes, view, recovery_notify, pause, until.min(request.deadline())).await;
@@ -123,6 +133,12 @@ pub(crate) async fn hold_request(
             Err(hold::expired_hold_reason(cause, owner, claimed))
         }
     }
+}
+
+/// The primary of a partition, if it takes no connections.
+fn refusing_primary(pool: &Pool, partition: Partition) -> Option<Rc<Node>> {
+    let primary = pool.with_map(|map| pool.nodes.at(map.owners(partition).primary()?))?;
+    primary.pool.outage().is_some().then_some(primary)
 }
 
 /// Everything in the map that matters about one partition. A held request waits until this changes.

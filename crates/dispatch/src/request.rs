@@ -394,6 +394,23 @@ impl<'r> RoutedRequest<'r> {
         progress.node = Some(Rc::clone(&target.node));
     }
 
+    /// Whether the present attempt only tells a replica that the request waits for a primary.
+    #[inline]
+    #[must_use]
+    pub fn is_through_replica(&self) -> bool {
+        matches!(self.detour, Detour::ThroughReplica)
+    }
+
+    /// Finds the key's partition again. The request may be older than this router's first map of a cluster, which has the
+    /// cluster's number of partitions.
+    #[inline]
+    pub(crate) fn relocate(&mut self, map: &Map) {
+        if let Some(hash) = self.progress.key_hash() {
+            self.partition = map.settings().partitions.partition_of(hash);
+            self.progress.partition = Some(self.partition);
+        }
+    }
+
     /// For the next attempt of a request without a key: chooses a partition whose primary is not the node tried last.
     #[cold]
     pub(crate) fn choose_any_partition(&mut self, dispatcher: &Dispatcher) {

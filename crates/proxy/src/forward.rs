@@ -35,11 +35,12 @@ const REFUSAL_BODY_TIME: Duration = Duration::from_millis(50);
 /// | 421, with `Ringway-Claim` if the node knows the claim | [`NodeRefusal::Misdirected`] |
 /// | 425 | [`NodeRefusal::Behind`] |
 /// | 503 with `Ringway-Outcome: unknown` | [`NodeRefusal::Unknown`] |
+/// | 503 with `Ringway-Outcome: busy`, from a replica that forwards a held request | [`NodeRefusal::Misdirected`] |
 /// | 409 with `Ringway-Outcome: forgotten` | [`NodeRefusal::Forgotten`] |
 #[inline]
 fn refusal_of(
     response: &Response<UpstreamBody>,
-    AttemptState { pool, claimed, .. }: &AttemptState<'_>,
+    AttemptState { pool, claimed, is_through_replica, .. }: &AttemptState<'_>,
 ) -> Option<NodeRefusal> {
     let claimed = *claimed;
     let outcome = || response.headers().get(RINGWAY_OUTCOME).map_or(&b""[..], |value| value.as_bytes());
@@ -50,6 +51,9 @@ fn refusal_of(
         }
         StatusCode::TOO_EARLY if claimed => Some(NodeRefusal::Behind),
         StatusCode::SERVICE_UNAVAILABLE if claimed && outcome() == b"unknown" => Some(NodeRefusal::Unknown),
+        StatusCode::SERVICE_UNAVAILABLE if *is_through_replica && outcome() == b"busy" => {
+            Some(NodeRefusal::Misdirected(None))
+        }
         StatusCode::CONFLICT if claimed && outcome() == b"forgotten" => Some(NodeRefusal::Forgotten),
         _ => None,
     }
@@ -63,6 +67,8 @@ pub(crate) struct AttemptState<'a> {
     pub(crate) request_body: &'a ReplayableBody,
     /// The node keeps to the contract of `claimed` ownership.
     pub(crate) claimed: bool,
+    /// The attempt only tells a replica that the request waits. The primary may have room although that replica is busy.
+    pub(crate) is_through_replica: bool,
     /// The pool of the node.
     pub(crate) pool: &'a Pool,
     /// The request, if it has a place in the queue of this node.

@@ -59,6 +59,7 @@ pub(crate) fn send(
                 node: &target.node,
                 request_body: &shared.request_body,
                 claimed: target.claimed,
+                is_through_replica: target.is_detour && shared.routed.is_through_replica(),
                 pool: shared.routed.pool,
                 placed: shared.routed.pool.has_queue.then_some(&shared.routed),
                 deadline: shared.deadline(),

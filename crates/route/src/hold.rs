@@ -13,6 +13,8 @@ pub use crate::former_names::hold::*;
 pub const BACKOFF_MIN: Duration = Duration::from_millis(2);
 /// Longest pause of a held request before it is tried again, before jitter.
 pub const BACKOFF_MAX: Duration = Duration::from_millis(250);
+/// Longest [`failover_pause`].
+pub const FAILOVER_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Largest number of requests and bytes that one process may hold at the same time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,6 +122,15 @@ impl HoldCapacity {
 pub fn backoff(attempt: u32, coin: u64) -> Duration {
     let pause_max = BACKOFF_MIN.saturating_mul(1 << attempt.min(16)).min(BACKOFF_MAX);
     let half = pause_max.as_micros() as u64 / 2;
+    Duration::from_micros(half + coin % (half + 1))
+}
+
+/// The pause of a request whose primary takes no connections, after a replica has failed to forward it. Only a new claim
+/// or a reconnect helps, and both end the pause. Further attempts remind the replicas of the request, and bring a claim
+/// to a router without gossip.
+#[must_use]
+pub fn failover_pause(coin: u64) -> Duration {
+    let half = FAILOVER_PAUSE_MAX.as_micros() as u64 / 2;
     Duration::from_micros(half + coin % (half + 1))
 }
 

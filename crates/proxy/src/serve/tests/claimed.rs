@@ -321,6 +321,18 @@ fn held_write_reaches_a_replica_under_the_same_id() {
 }
 
 #[test]
+fn held_request_stays_held_if_the_replica_that_should_forward_it_is_busy() {
+    run(async {
+        let busy = "HTTP/1.1 503 Service Unavailable\r\nringway-outcome: busy\r\ncontent-length: 0\r\n\r\n";
+        let replica = FakeNode::start([reply(busy)]).await;
+        let nodes = [(refused_addr().await, ringway_topology::Health::Left), (replica.addr, Alive)];
+        let router = Cluster::at_epoch_1(&nodes).router(options());
+        assert_eq!(call(&router, get()).await.0, 200);
+        assert_eq!(replica.heads().len(), 2);
+    });
+}
+
+#[test]
 fn held_request_reaches_a_replica_if_its_primary_gets_no_attempts() {
     run(async {
         let replica = FakeNode::start([]).await;

@@ -80,6 +80,7 @@ impl Side {
         let request_body = ReplayableBody::new(body, 64 << 10);
         let response_fault = Cell::new(None);
         let attempt = AttemptState {
+            is_through_replica: false,
             admitted: None,
             connections: &self.connections,
             node: &self.node,
@@ -656,6 +657,7 @@ fn request_counts_as_sent_after_its_first_byte() {
         let request = plain_request(&parts, transfer.start_attempt());
         let malformed = Cell::new(None);
         let attempt = AttemptState {
+            is_through_replica: false,
             admitted: None,
             connections: &side.connections,
             node: &side.node,
