@@ -3,8 +3,6 @@
 //! The cluster is that of docs/operations/start.md. Each node has a CPU limit of its own, like a container. Every crash
 //! gets a new cluster. `PROGRAM` is another build, which is measured instead of this one.
 
-mod cluster;
-
 use std::fmt;
 use std::path::Path;
 use std::time::Duration;
@@ -13,9 +11,9 @@ use anyhow::{Result, ensure};
 
 use crate::audited_load::AuditedLoad;
 use crate::builds;
+use crate::limited_cluster::{KILLED, LimitedCluster, NODES, proxy_url, sum_at};
 use crate::measured::Measured;
 use crate::processes::{new_dir, now, sleep};
-use cluster::{KILLED, LimitedCluster, NODES, proxy_url, sum_at};
 
 /// Requests per second, half of them writes.
 const RATE: u32 = 50;
@@ -83,7 +81,7 @@ pub(crate) fn run(other: Option<&str>) -> Result<()> {
 /// Prints the mean CPU time and memory of the nodes, without a CPU limit.
 fn print_usage(program: &Path) -> Result<()> {
     let dir = new_dir("failover/usage")?;
-    let _cluster = LimitedCluster::start(&dir, program)?;
+    let _cluster = LimitedCluster::start(&dir, program, None)?;
     println!("| one node | cores | resident memory |\n|---|---|---|");
     println!("| idle | {} |", usage()?);
     let _load = start_load(&dir, program)?;
@@ -104,7 +102,7 @@ fn usage() -> Result<String> {
 fn measure(program: &Path, crash: Crash) -> Result<Recovery> {
     let outcome = if crash.is_restarted { "restart" } else { "down" };
     let dir = new_dir(&format!("failover/{}-{outcome}", crash.cpu_percent))?;
-    let mut cluster = LimitedCluster::start(&dir, program)?;
+    let mut cluster = LimitedCluster::start(&dir, program, None)?;
     let load = start_load(&dir, program)?;
     let led = sum_at(KILLED..NODES, "ringway_owner_led")?;
     ensure!(led > 0.0, "the node leads no partition before its crash");

@@ -13,6 +13,7 @@ use crate::overload;
 use crate::package;
 use crate::profiles::{RELEASE, SHIPPED};
 use crate::proxies;
+use crate::rebalance;
 use crate::redis;
 use crate::release;
 use crate::routes;
@@ -72,6 +73,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         ["store-moves", words @ ..] => return store_moves(words),
         ["store-speed", parts @ ..] => return store_speed(parts),
         ["failover", other] => return failover::run(Some(other)),
+        ["rebalance", other] => return rebalance::run(Some(other)),
         ["write-costs", other] => return write_costs::run(Some(other)),
         ["upgrade", earlier] => return upgrade::run(Some(earlier)),
         [name] => (*name, SECONDS_DEFAULT),
@@ -140,6 +142,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "exchanges" => exchanges(),
         "upgrade" => upgrade::run(None),
         "failover" => failover::run(None),
+        "rebalance" => rebalance::run(None),
         "soak" => soak::run(seconds),
         "half-broken" => half_broken::run("", seconds),
         "overload" => overload::run(""),
@@ -211,6 +214,7 @@ fn unknown(problem: &str) -> Result<()> {
          half-broken [FAULT]  a node with one broken port, link, disk or clock, or too little time; needs root\n  \
          overload [WORKLOAD]  a storage cluster under an audit, and a limited proxy beside its peers, in overload; needs root\n  \
          failover [PROGRAM]  a crash among nodes with 0.1 to 0.5 of a core each, and what a node needs; needs root\n  \
+         rebalance [PROGRAM]  a join, a drain, restarts and a crash at 10 to 60 % of the highest rate; needs root\n  \
          compaction   fills, deletes and moves on small disks, by {SPACE_SEEDS} seeds; compacts 1 GB under load\n  \
          large-store  memory and disk space of a node that returns to 1.5 million values; needs 12 GB of disk\n  \
          write-costs [PROGRAM]  CPU time and disk bytes of a write, beside etcd; needs 30 GB of disk\n  \

@@ -80,20 +80,34 @@ pub(crate) fn settle(program: &Path, count: usize) -> Result<()> {
 /// All builds read this file, so the first release must know each of its settings. Without `partitions`, the
 /// cluster has the default number.
 pub(crate) fn member_file(member: usize, nodes: usize, partitions: Option<u32>) -> String {
-    let seeds = (0..nodes).map(|node| format!("\"{}:{GOSSIP}\"", host(node))).collect::<Vec<_>>().join(", ");
+    if member >= nodes {
+        return format!("{} }}\n{ROUTES}", start_of_file(member, nodes, partitions));
+    }
     let bootstrap = (0..nodes).map(name).collect::<Vec<_>>().join(", ");
+    node_file(member, nodes, partitions, &format!(", bootstrap: [{bootstrap}]"))
+}
+
+/// The file of a node that joins the cluster of the first `nodes` members.
+pub(crate) fn joiner_file(member: usize, nodes: usize, partitions: Option<u32>) -> String {
+    node_file(member, nodes, partitions, "")
+}
+
+fn node_file(member: usize, nodes: usize, partitions: Option<u32>, bootstrap: &str) -> String {
     let (name, host) = (name(member), host(member));
+    format!(
+        "{}, peer: \"{host}:{PEER}\" }}\nnode: {{ id: {name}, zone: zone-{name}, data_dir: ./{name}{bootstrap} }}\n",
+        start_of_file(member, nodes, partitions)
+    )
+}
+
+/// The lines that nodes and proxies share. The section `listen` is still open at the end.
+fn start_of_file(member: usize, nodes: usize, partitions: Option<u32>) -> String {
+    let seeds = (0..nodes).map(|node| format!("\"{}:{GOSSIP}\"", host(node))).collect::<Vec<_>>().join(", ");
+    let host = host(member);
     let partitions = partitions.map_or_else(String::new, |count| format!(", partitions: {count}"));
-    let shared = format!(
+    format!(
         "cluster: {{ name: loopback{partitions}, replicas: 3, ownership: claimed }}\n\
          gossip: {{ seeds: [{seeds}] }}\n\
          listen: {{ data: \"{host}:{DATA}\", admin: \"{host}:{ADMIN}\", gossip: \"{host}:{GOSSIP}\""
-    );
-    if member >= nodes {
-        return format!("{shared} }}\n{ROUTES}");
-    }
-    format!(
-        "{shared}, peer: \"{host}:{PEER}\" }}\n\
-         node: {{ id: {name}, zone: zone-{name}, data_dir: ./{name}, bootstrap: [{bootstrap}] }}\n"
     )
 }

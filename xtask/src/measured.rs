@@ -27,6 +27,12 @@ impl Measured {
     }
 }
 
+/// The first field with this name in a report of `--json`. A report has its totals before its details.
+pub(crate) fn first_number(json: &str, field: &str) -> Option<f64> {
+    let (_, rest) = json.split_once(&format!("\"{field}\":"))?;
+    rest.split([',', '}']).next()?.trim().parse().ok()
+}
+
 struct Row {
     requests: u64,
     errors: u64,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
+use crate::measured::first_number;
 use crate::processes::{LoggedProcess, now};
 use crate::run;
 
@@ -45,12 +46,6 @@ pub(super) fn run(program: &Path, what: &str, target: &str, rate: f64, flags: &[
         number("p50").unwrap_or(f64::NAN)
     );
     Ok(Report { served, errors, error_p99_ms })
-}
-
-/// The first field with this name. A report has its totals before its details.
-fn first_number(json: &str, field: &str) -> Option<f64> {
-    let (_, rest) = json.split_once(&format!("\"{field}\":"))?;
-    rest.split([',', '}']).next()?.trim().parse().ok()
 }
 
 /// Raises the rate until a tenth of it is not served. Returns the offered and the served rates.
