@@ -21,6 +21,7 @@ use std::process::Command;
 use ringway_config::{Config, KvConfig, load, load_str};
 use ringway_proxy::UpstreamOptions;
 use ringway_proxy::edge::EdgeOptions;
+use ringway_topology::ClusterSettings;
 use serde_json::{Value, json};
 
 use crate::support::{
@@ -163,20 +164,22 @@ fn default_values_of_settings_equal_those_of_the_first_release() {
          node: { id: n1, zone: z1, data_dir: ./data/n1, bootstrap: [n1, n2, n3, n4, n5] }\n\
          listen: { peer: \"127.0.0.1:0\" }\n",
     );
-    assert_eq!(shown.cluster, left_out.cluster);
+    // An exception: a file without the number takes the partitions of its cluster, and founds one with fewer.
+    assert!(left_out.adopts_partitions);
+    assert_eq!(shown.cluster, ClusterSettings { partitions: shown.cluster.partitions, ..left_out.cluster });
     assert_eq!(shown.node, left_out.node);
     assert_eq!(shown.store, left_out.store);
     assert_eq!(shown.ownership, left_out.ownership);
     assert_eq!(shown.imports, left_out.imports);
     assert_eq!(shown.gossip.config, left_out.gossip.config);
-    // An exception: a connection may have more streams.
+    // Another one: a connection may have more streams.
     assert_eq!(left_out.edge.streams_max, 1_024);
     assert_eq!(shown.edge, EdgeOptions { listen: shown.listen.data, streams_max: 128, ..left_out.edge });
     let (shown, left_out) = (shown.routing, left_out.routing);
     assert_eq!(format!("{:?}", shown.hold), format!("{:?}", left_out.hold));
     assert_eq!(format!("{:?}", shown.budget), format!("{:?}", left_out.budget));
     assert_eq!(format!("{:?}", shown.headers), format!("{:?}", left_out.headers));
-    // Another one: without `edge.body_idle_timeout`, an owner may pause inside an answer for 5 min instead of 30
+    // The last one: without `edge.body_idle_timeout`, an owner may pause inside an answer for 5 min instead of 30
     // s.
     let body_idle_timeout = shown.upstream.body_idle_timeout;
     assert_eq!(shown.upstream, UpstreamOptions { body_idle_timeout, ..left_out.upstream });

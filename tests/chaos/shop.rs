@@ -16,7 +16,7 @@ const AUTHORIZATION: (&str, &str) =
 /// Number of partitions at the small scale: enough for every node to lead many, and few enough to list often.
 const PARTITIONS_SMALL: u32 = 256;
 /// The default of `cluster.partitions`. The files of the full scale leave the setting out.
-const PARTITIONS_DEFAULT: u32 = 16_384;
+const PARTITIONS_DEFAULT: u32 = 1_024;
 /// Number of copies of every partition.
 const REPLICAS: u8 = 3;
 /// Time limit for the cluster to settle: longer than moving all data of the full scale takes on a slow machine.

@@ -48,6 +48,8 @@ pub enum Config {
 pub struct ProxyConfig {
     /// The settings that all members share.
     pub cluster: ClusterSettings,
+    /// Whether the file leaves the number of partitions to the cluster. `cluster` then has that of a new one.
+    pub adopts_partitions: bool,
     /// The id and zone of this proxy.
     pub router: RouterSettings,
     /// The addresses to listen on.
@@ -210,6 +212,8 @@ impl PoolSettings {
 pub struct KvConfig {
     /// The settings that all members share.
     pub cluster: ClusterSettings,
+    /// Whether the file leaves the number of partitions to the cluster. `cluster` then has that of a new one.
+    pub adopts_partitions: bool,
     /// The id, data directory and other settings of this node.
     pub node: NodeSettings,
     /// The addresses to listen on.

@@ -121,6 +121,11 @@ impl ClaimTracker {
         }
     }
 
+    /// Changes the number of partitions. The member must not have found its cluster yet, so it knows no claim.
+    pub(crate) fn set_partitions(&mut self, partitions: u32) {
+        *self = Self::new(partitions, self.me.take());
+    }
+
     /// The latest claim of a partition.
     pub(crate) fn known(&self, partition: Partition) -> Option<&Arc<Claim>> {
         self.partitions.get(partition.0 as usize)?.known.as_ref()

@@ -39,6 +39,8 @@ const LEAVE_LINGER_MIN: Duration = Duration::from_millis(100);
 pub struct MemberOptions {
     /// The settings that all members must share.
     pub settings: ClusterSettings,
+    /// Whether the number of partitions in `settings` is a default, which yields to the cluster's (`claimed` only).
+    pub adopts_partitions: bool,
     /// Gossip's timers and limits.
     pub gossip: Config,
     /// The keys of the gossip group.
@@ -119,6 +121,7 @@ impl MemberOptions {
     fn of_kind(kind: MemberKind, settings: ClusterSettings, id: NodeId, generation: u64) -> Self {
         Self {
             settings,
+            adopts_partitions: false,
             gossip: Config::default(),
             keyring: Keyring::none(),
             keyring_file: None,
@@ -228,6 +231,7 @@ impl Member {
         let leave_linger = LEAVE_LINGER_MIN.max(4 * options.gossip.gossip_interval);
         let plane = PlaneOptions {
             settings: options.settings,
+            adopts_partitions: options.adopts_partitions,
             gossip: options.gossip,
             identity: Identity { id, generation: options.generation, addr: advertised },
             keyring: options.keyring,

@@ -202,6 +202,7 @@ fn member_plane(
         gossip: cluster.gossip.clone(),
         identity: Identity { id: id.into(), generation, addr: member_address.address() },
         keyring: Keyring::none(),
+        adopts_partitions: false,
         keyring_on_disk: None,
         seed,
         kind: MemberKind::Router,

@@ -17,6 +17,8 @@ pub const EPSILON_PPM_DEFAULT: u32 = 50_000;
 pub const TOKENS_PER_WEIGHT_DEFAULT: u16 = 256;
 /// Default number of partitions, which is enough for up to 64 nodes.
 pub const PARTITIONS_DEFAULT: u32 = 16_384;
+/// The same for a new cluster in `claimed` ownership, in which each partition has a log, heartbeats and elections.
+pub const CLAIMED_PARTITIONS_DEFAULT: u32 = 1_024;
 /// Default cluster name with listed backends. Only status pages show it.
 pub const BACKENDS_NAME_DEFAULT: &str = "backends";
 /// Default number of owners per key with listed backends. If two owners are down, the third one serves the key.
@@ -254,15 +256,14 @@ impl ClusterSettings {
         self.fields().iter().map(|(name, value)| format!("{name}={value}\n")).collect()
     }
 
-    /// These settings with the number of replicas from `theirs`, the terms of another member. `None` unless the number
-    /// of replicas is the only difference.
+    /// The settings in `theirs`, the terms of another member. `None` unless they differ, and only in these settings.
     #[must_use]
-    pub fn with_replicas_of(&self, theirs: &[u8]) -> Option<Self> {
+    pub fn adopting(&self, theirs: &[u8], names: &[&str]) -> Option<Self> {
         let differences = self.differences(theirs);
-        let [(name, _, replicas)] = differences.as_slice() else { return None };
-        let replicas =
-            replicas.parse().ok().filter(|replicas| (1..=REPLICAS_MAX as u8).contains(replicas))?;
-        (name == "replicas").then(|| Self { replicas, ..self.clone() })
+        if differences.is_empty() || !differences.iter().all(|(name, ..)| names.contains(&name.as_str())) {
+            return None;
+        }
+        self.with_differences(&differences)
     }
 
     /// The settings of another member, from these settings and the [`differences`](Self::differences) to its terms. `None`
@@ -364,11 +365,14 @@ mod tests {
         let theirs = ClusterSettings { replicas: 3, ..settings() };
         let differences = ours.differences(theirs.terms().as_bytes());
         assert_eq!(differences, vec![("replicas".to_owned(), "1".to_owned(), "3".to_owned())]);
-        assert_eq!(ours.with_replicas_of(theirs.terms().as_bytes()), Some(theirs.clone()));
+        assert_eq!(ours.adopting(theirs.terms().as_bytes(), &["replicas"]), Some(theirs.clone()));
         let also_seeded = ClusterSettings { hash_seed: 1, ..theirs };
-        assert_eq!(ours.with_replicas_of(also_seeded.terms().as_bytes()), None);
-        assert_eq!(ours.with_replicas_of(ours.terms().replace("replicas=1", "replicas=8").as_bytes()), None);
-        assert_eq!(ours.with_replicas_of(ours.terms().as_bytes()), None);
+        assert_eq!(ours.adopting(also_seeded.terms().as_bytes(), &["replicas"]), None);
+        assert_eq!(
+            ours.adopting(ours.terms().replace("replicas=1", "replicas=8").as_bytes(), &["replicas"]),
+            None
+        );
+        assert_eq!(ours.adopting(ours.terms().as_bytes(), &["replicas"]), None);
         let differences = ours.differences(b"\xff=\n").len();
         assert_eq!(differences, 9, "foreign bytes differ in everything, and do not panic");
     }

@@ -250,7 +250,13 @@ fn data_dir(root: &Section<'_>, node: &NodeSettings) {
 
 fn check_partitions_per_node(root: &Section<'_>, cluster: &ClusterSettings, nodes: usize) {
     let partitions = cluster.partitions.get() as usize;
-    if partitions >= nodes * PARTITIONS_PER_NODE_GOOD {
+    // In `claimed` ownership, each further partition costs CPU time.
+    let enough = if cluster.ownership == Ownership::Claimed {
+        PARTITIONS_PER_NODE_MIN
+    } else {
+        PARTITIONS_PER_NODE_GOOD
+    };
+    if partitions >= nodes * enough {
         return;
     }
     let (minimum, consequence) = match partitions < nodes * PARTITIONS_PER_NODE_MIN {

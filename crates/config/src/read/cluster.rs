@@ -6,8 +6,8 @@ use std::time::Duration;
 use ringway_node::NodeOptions;
 use ringway_topology::ids::NAME_BYTES_MAX;
 use ringway_topology::settings::{
-    BACKENDS_NAME_DEFAULT, BACKENDS_REPLICAS_DEFAULT, EPSILON_PPM_DEFAULT, EPSILON_PPM_RANGE,
-    TOKENS_PER_WEIGHT_DEFAULT, TOKENS_PER_WEIGHT_RANGE,
+    BACKENDS_NAME_DEFAULT, BACKENDS_REPLICAS_DEFAULT, CLAIMED_PARTITIONS_DEFAULT, EPSILON_PPM_DEFAULT,
+    EPSILON_PPM_RANGE, TOKENS_PER_WEIGHT_DEFAULT, TOKENS_PER_WEIGHT_RANGE,
 };
 use ringway_topology::{
     Algorithm, ClusterName, ClusterSettings, NameError, NodeId, Ownership, PartitionCount, ProxyRing,
@@ -56,9 +56,10 @@ pub(super) fn rows() -> Row<PlacementNumbers> {
             .example("shop"),
         R::read_by_caller("partitions")
             .doc("Number of partitions (equal arcs of the hash ring), fixed for the life of the cluster. A power of \
-                  two from 1 to 1048576, in `claimed` ownership to 65536. Choose at least 256 for each node that the \
-                  cluster will ever have. Default 16384, which suits up to 64 nodes.")
-            .example("16384"),
+                  two from 1 to 1048576, in `claimed` ownership to 65536. Choose 64 to 256 for each node that the \
+                  cluster will ever have. In `claimed` ownership, a file without the setting works with any cluster, \
+                  and founds one with 1024, which suits up to 16 nodes. Otherwise the default is 16384.")
+            .example("1024"),
         R::read_by_caller("replicas")
             .doc("Owners per partition, 1 to 7. In `claimed` ownership every key has that many copies, and writes \
                   need a quorum (a majority of the copies). With 3 copies one node may be down, with 5 copies two. \
@@ -111,6 +112,11 @@ pub(super) fn settings(root: &Section<'_>, has_backends: bool) -> Option<Cluster
     of_section(&section, has_backends)
 }
 
+/// Whether the file leaves the number of partitions to the cluster.
+pub(super) fn adopts_partitions(root: &Section<'_>, cluster: &ClusterSettings) -> bool {
+    cluster.ownership == Ownership::Claimed && !root.has("cluster", "partitions")
+}
+
 fn of_section(section: &Section<'_>, has_backends: bool) -> Option<ClusterSettings> {
     let uses_default = |key: &str| has_backends && section.field(key).is_none();
     let name: Option<ClusterName> = match uses_default("name") {
@@ -123,7 +129,6 @@ fn of_section(section: &Section<'_>, has_backends: bool) -> Option<ClusterSettin
     rows().read_rows(section, section.role(), &mut numbers);
     let PlacementNumbers { hash_seed, epsilon_ppm, tokens } = numbers;
     let algorithm = algorithm(section, tokens);
-    let partitions = partitions(section, algorithm);
     let mut replicas = if has_backends { BACKENDS_REPLICAS_DEFAULT } else { 0 };
     if uses_default("replicas")
         || section.required("replicas", "a whole number from 1 to 7", MUST_AGREE).is_some()
@@ -131,6 +136,7 @@ fn of_section(section: &Section<'_>, has_backends: bool) -> Option<ClusterSettin
         section.count("replicas", &mut replicas, 1..=REPLICAS_MAX as u64, MUST_AGREE);
     }
     let ownership = if uses_default("ownership") { Some(Ownership::Derived) } else { ownership(section) };
+    let partitions = partitions(section, algorithm, ownership);
     if let Some(ring) = algorithm.ring() {
         check_ring_settings(section, ring, ownership, partitions, hash_seed);
     }
@@ -145,8 +151,13 @@ fn of_section(section: &Section<'_>, has_backends: bool) -> Option<ClusterSettin
     })
 }
 
-fn partitions(section: &Section<'_>, algorithm: Algorithm) -> Option<PartitionCount> {
-    let mut count = algorithm.partitions_default();
+fn partitions(
+    section: &Section<'_>,
+    algorithm: Algorithm,
+    ownership: Option<Ownership>,
+) -> Option<PartitionCount> {
+    let is_claimed = ownership == Some(Ownership::Claimed) && algorithm.ring().is_none();
+    let mut count = if is_claimed { CLAIMED_PARTITIONS_DEFAULT } else { algorithm.partitions_default() };
     let because = "the number is fixed for the life of the cluster; use 256 for each node that the cluster may ever have";
     section.count("partitions", &mut count, 1..=1 << PartitionCount::LOG2_MAX, because);
     let partitions = PartitionCount::new(count);

@@ -245,6 +245,7 @@ fn proxy(root: &Section<'_>, environment: Environment<'_>) -> Option<Config> {
     }
     let network::Network { listen, admin_hosts, advertise, gossip, .. } = network;
     Some(Config::Proxy(Box::new(ProxyConfig {
+        adopts_partitions: cluster::adopts_partitions(root, cluster.as_ref()?),
         cluster: cluster?,
         router,
         listen,
@@ -286,6 +287,7 @@ fn kv(root: &Section<'_>) -> Option<Config> {
     }
     let network::Network { listen, admin_hosts, advertise, gossip, .. } = network;
     Some(Config::Kv(Box::new(KvConfig {
+        adopts_partitions: cluster::adopts_partitions(root, cluster.as_ref()?),
         cluster: cluster?,
         node: node?,
         listen,

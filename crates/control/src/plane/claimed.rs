@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringway_topology::settings::CONTRACT_VERSION;
-use ringway_topology::{ClusterUuid, Epoch, Health, NodeEntry, NodeId, Owner, Placement};
+use ringway_topology::{ClusterUuid, Epoch, Health, NodeEntry, NodeId, Owner, PartitionCount, Placement};
 
 use super::starts::Starts;
 use super::{ClaimHint, ORDERED_STABLE, Plane, PlaneOptions, STRANGER_GAP};
@@ -60,7 +60,7 @@ pub(super) struct Formation {
 }
 
 impl Claimed {
-    pub(super) fn new(options: &PlaneOptions) -> Self {
+    pub(super) fn new(options: &PlaneOptions, partitions: PartitionCount) -> Self {
         let local = options.local.as_ref();
         let me = local.map(|record| Owner { node: record.id.clone(), store: record.store });
         Self {
@@ -73,7 +73,7 @@ impl Claimed {
                 is_binding_unpublished: options.binding.is_some(),
                 last_foreign_cluster: None,
             },
-            claims: ClaimTracker::new(options.settings.partitions.get(), me.clone()),
+            claims: ClaimTracker::new(partitions.get(), me.clone()),
             held_back: 0,
             starts: Starts::new(me.clone(), &options.starts),
             desired_placement: me.map(DesiredPlacementTracker::new),

@@ -97,6 +97,8 @@ pub struct Plane {
     /// The same settings with the number of copies that operators ordered. Maps are made with these.
     effective_settings: Arc<ClusterSettings>,
     configured_replicas: u8,
+    /// [`PlaneOptions::adopts_partitions`].
+    adopts_partitions: bool,
     gossip: Gossip,
     identity: Identity,
     kind: MemberKind,
@@ -156,12 +158,13 @@ impl Plane {
     /// and counts it like a record from the network.
     pub fn new(options: PlaneOptions, now: Duration) -> Result<Self, PlaneError> {
         check(&options)?;
-        let claimed = (options.settings.ownership == Ownership::Claimed).then(|| Claimed::new(&options));
+        let settings = Arc::new(terms::initial_settings(&options));
+        let claimed =
+            (settings.ownership == Ownership::Claimed).then(|| Claimed::new(&options, settings.partitions));
         let keys = KeyringState::new(&options);
         let search = Search::new(&options, now);
         let departures = Departures::new(&options);
         let remembers_cluster = search::remembers_cluster(&options);
-        let settings = Arc::new(terms::initial_settings(&options));
         let PlaneOptions { gossip, identity, keyring, seed, .. } = options;
         let terms = settings.terms().into_bytes();
         let mut gossip =
@@ -216,6 +219,7 @@ impl Plane {
             stats: PlaneStats::default(),
             effective_settings: Arc::clone(&settings),
             configured_replicas: options.settings.replicas,
+            adopts_partitions: options.adopts_partitions,
             settings,
             identity,
             kind: options.kind,

@@ -56,6 +56,8 @@ pub const EVENTS_MAX: usize = 4_096;
 pub struct PlaneOptions {
     /// The settings on which all members must agree.
     pub settings: ClusterSettings,
+    /// Whether the number of partitions in `settings` is a default, which yields to the cluster's (`claimed` only).
+    pub adopts_partitions: bool,
     /// The timers and limits of gossip.
     pub gossip: Config,
     /// This member's id, generation and gossip address.

@@ -1,37 +1,48 @@
-//! The settings that members compare when they meet, and the number of copies that the cluster has.
+//! The settings that members compare when they meet, and the numbers of copies and partitions that the cluster has.
 //!
 //! In `claimed` ownership, `cluster.replicas` in a file matters only while the cluster is founded. Afterwards the
 //! cluster has its own number of copies. At first it is the number from the founding, which is part of the terms that
 //! members compare. An operator can order another one ([`ReplicaOrder`](crate::records::ReplicaOrder)). A member
-//! whose file differs uses the cluster's number.
+//! whose file differs uses the cluster's number. A member whose file has no `cluster.partitions` also uses the cluster's
+//! number of partitions.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringway_topology::settings::CLAIMED_PARTITIONS_DEFAULT;
 use ringway_topology::{ClusterSettings, Ownership};
 
+use super::options::CLAIMED_PARTITIONS_MAX;
 use super::{Plane, PlaneOptions};
 use crate::records::{BOOTSTRAP_KEY, BootstrapRecord, Record};
 use crate::view::{FatalReason, PlaneEvent};
 
-/// The settings at the start: those of the file, with the number of copies with which this member's cluster was
-/// founded.
+/// The settings at the start: those of the file, with the numbers with which this member's cluster was founded.
 pub(super) fn initial_settings(options: &PlaneOptions) -> ClusterSettings {
     let settings = &options.settings;
     let record = options.restored.iter().find(|(key, ..)| key == BOOTSTRAP_KEY);
     let record = record.and_then(|(_, _, value)| BootstrapRecord::decode(value).ok());
-    let founding_record = record.filter(|_| settings.ownership == Ownership::Claimed);
-    founding_record
-        .and_then(|record| settings.with_replicas_of(record.terms.as_bytes()))
-        .unwrap_or_else(|| settings.clone())
+    let founded =
+        record.and_then(|record| adopted(settings, record.terms.as_bytes(), options.adopts_partitions));
+    founded.unwrap_or_else(|| settings.clone())
+}
+
+/// The settings in other terms, if a member can adopt all that differs.
+fn adopted(own: &ClusterSettings, terms: &[u8], adopts_partitions: bool) -> Option<ClusterSettings> {
+    if own.ownership != Ownership::Claimed {
+        return None;
+    }
+    let names: &[&str] = if adopts_partitions { &["replicas", "partitions"] } else { &["replicas"] };
+    let theirs = own.adopting(terms, names)?;
+    (theirs.partitions.get() <= CLAIMED_PARTITIONS_MAX).then_some(theirs)
 }
 
 impl Plane {
     /// Processes a refusal by a member with other terms. There are four cases:
     ///
-    /// - Only the number of copies differs, and this member is a newcomer: it takes over the other member's number.
-    /// - Only the number of copies differs, and this member knows its cluster's bootstrap record: it continues,
+    /// - Only the two numbers differ, and this member [may adopt](Self::may_adopt) them: it does.
+    /// - Only the two numbers differ, and this member knows its cluster's bootstrap record: it continues,
     ///   because the other member may be the newcomer.
     /// - This member has already exchanged state under its own settings, so it belongs to the cluster: it continues.
     /// - Otherwise this member stops for good.
@@ -42,36 +53,56 @@ impl Plane {
             // The terms were adapted after the join request was sent.
             return self.gossip.join(now, &[by]);
         }
-        let adapted_settings =
-            self.settings.with_replicas_of(terms).filter(|_| self.settings.ownership == Ownership::Claimed);
-        match adapted_settings {
-            Some(settings) if self.is_newcomer() => {
+        match adopted(&self.settings, terms, true) {
+            Some(settings) if self.may_adopt(&settings) => {
                 self.gossip.set_terms(settings.terms().into_bytes());
-                self.settings = Arc::new(settings);
-                self.update_replicas(now);
+                self.adopt(now, settings);
                 self.gossip.join(now, &[by]);
             }
             // The other member may be the newcomer.
             Some(_) if self.formed().is_some() => self.emit(PlaneEvent::TermsDiffer { by, differences }),
+            // The other member may have the default, and adopt this member's number.
+            Some(settings) if self.adopts_partitions && settings.replicas == self.settings.replicas => {
+                self.emit(PlaneEvent::TermsDiffer { by, differences });
+            }
             _ if self.confirmed_at.is_none() => self.fail(FatalReason::TermsRefused { by, differences }),
             _ => self.emit(PlaneEvent::TermsDiffer { by, differences }),
         }
     }
 
-    /// Whether this member is not one of the founding nodes and has not found its cluster yet.
-    fn is_newcomer(&self) -> bool {
-        let formation = self.claimed.as_ref().map(|claimed| &claimed.formation);
-        formation.is_some_and(|formation| formation.record.is_none() && !formation.is_founder())
+    /// A member adopts numbers only until it has found its cluster. A node of the bootstrap list keeps its number of copies.
+    /// It may have a new disk in an old cluster, so it adopts the partitions. It never returns to their default, so that
+    /// two such nodes cannot swap their numbers for ever.
+    fn may_adopt(&self, theirs: &ClusterSettings) -> bool {
+        let Some(claimed) = &self.claimed else { return false };
+        let has_same_partitions = theirs.partitions == self.settings.partitions;
+        if claimed.formation.record.is_some() || !(has_same_partitions || self.adopts_partitions) {
+            return false;
+        }
+        let has_default = theirs.partitions.get() == CLAIMED_PARTITIONS_DEFAULT;
+        !claimed.formation.is_founder() || (theirs.replicas == self.settings.replicas && !has_default)
     }
 
-    /// Runs the placement with the cluster's number of copies, if the number has changed.
+    fn adopt(&mut self, now: Duration, settings: ClusterSettings) {
+        if settings.partitions != self.settings.partitions
+            && let Some(claimed) = &mut self.claimed
+        {
+            claimed.claims.set_partitions(settings.partitions.get());
+            claimed.formation.note_change();
+        }
+        self.settings = Arc::new(settings);
+        self.update_replicas(now);
+    }
+
+    /// Runs the placement with the cluster's numbers, if one has changed.
     pub(super) fn update_replicas(&mut self, now: Duration) {
         let ordered = self.directory.replicas_ordered().filter(|_| self.claimed.is_some());
         let replicas = ordered.unwrap_or(self.settings.replicas);
-        if self.effective_settings.replicas == replicas {
+        let effective = ClusterSettings { replicas, ..(*self.settings).clone() };
+        if *self.effective_settings == effective {
             return;
         }
-        self.effective_settings = Arc::new(ClusterSettings { replicas, ..(*self.settings).clone() });
+        self.effective_settings = Arc::new(effective);
         self.placement_runner.set_settings(&self.effective_settings);
         self.rebuild.note_change(now);
     }

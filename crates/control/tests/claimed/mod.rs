@@ -4,6 +4,7 @@ mod claims;
 mod departures;
 mod formation;
 mod orders;
+mod partitions;
 mod replicas;
 mod starts;
 

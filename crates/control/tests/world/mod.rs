@@ -51,6 +51,7 @@ pub(crate) fn node(n: u8) -> PlaneOptions {
         gossip: Config::default(),
         identity: Identity { id: node_id(n).as_str().into(), generation: 1, addr: address(n) },
         keyring: Keyring::none(),
+        adopts_partitions: false,
         keyring_on_disk: None,
         seed: u64::from(n),
         kind: MemberKind::Node,

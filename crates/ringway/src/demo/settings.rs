@@ -76,6 +76,7 @@ pub(super) fn node(
     let bootstrap = directory.ids().map(|id| id.parse()).collect::<Result<_, _>>()?;
     let NodeAddresses { data, admin, peer, gossip: gossip_listen } = addresses;
     Ok(KvConfig {
+        adopts_partitions: false,
         cluster: cluster(directory)?,
         node: NodeSettings {
             id: id.parse()?,
@@ -113,6 +114,7 @@ pub(super) fn proxy(
 ) -> anyhow::Result<ProxyConfig> {
     let route = RouteOptions::store();
     Ok(ProxyConfig {
+        adopts_partitions: false,
         cluster: cluster(directory)?,
         router: RouterSettings::default(),
         listen: ListenAddresses { data, admin, peer: None, gossip: ANY_PORT },

@@ -114,12 +114,14 @@ impl FollowedCluster {
     /// The gossip port is in use, or an option is refused.
     pub(super) async fn join(
         settings: ClusterSettings,
+        adopts_partitions: bool,
         me: RouterIdentity,
         listen: ListenAddresses,
         advertise: Option<String>,
         gossip: GossipSettings,
     ) -> anyhow::Result<(Self, ClaimHints)> {
-        let member = start_router(settings, &me, (listen.gossip, advertise), gossip).await?;
+        let member =
+            start_router(settings, adopts_partitions, &me, (listen.gossip, advertise), gossip).await?;
         let hints = ClaimHints::default();
         Ok((Self::Group { hints: pass_hints(&member, hints.clone()), member }, hints))
     }
@@ -215,11 +217,13 @@ impl FollowedCluster {
 /// The gossip port is in use, or an option is refused.
 pub(super) async fn start_router(
     settings: ClusterSettings,
+    adopts_partitions: bool,
     me: &RouterIdentity,
     (listen, advertise): (SocketAddr, Option<String>),
     gossip: GossipSettings,
 ) -> anyhow::Result<Member> {
     let mut options = MemberOptions::router(settings, me.id.clone(), wall_generation());
+    options.adopts_partitions = adopts_partitions;
     options.gossip = gossip.config;
     options.keyring = gossip.keyring;
     options.keyring_file = gossip.keyring_file;

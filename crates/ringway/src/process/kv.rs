@@ -14,6 +14,7 @@ use ringway_kv::{KvStore, ReplicatedStore};
 use ringway_member::{Goodbye, Member, MemberOptions, NodeRecord};
 use ringway_node::{
     EarlyCrashes, Identity, Node, NodeOptions, NodeParts, OwnerHandle, OwnerOptions, OwnerParts, Readmission,
+    partition_count,
 };
 use ringway_proxy::edge::CpuUse;
 use ringway_proxy::metrics::Metrics;
@@ -62,6 +63,10 @@ pub(crate) async fn start(mut config: KvConfig) -> anyhow::Result<RunningNode> {
     // Increments the generation on disk. This must happen before anything is sent with the new generation.
     let identity = Identity::open(&config.node.data_dir, &config.cluster.name, &config.node.id)?;
     let me = Owner { node: config.node.id.clone(), store: identity.store() };
+    if config.adopts_partitions {
+        config.cluster.partitions =
+            partition_count::read(identity.data_dir()).unwrap_or(config.cluster.partitions);
+    }
     let readmission = Readmission::read(identity.data_dir())?;
     let binding = match config.cluster.ownership {
         Ownership::Claimed => bind_store(&config, &me, &identity)?,
@@ -211,7 +216,7 @@ fn owner_options(config: &KvConfig) -> OwnerOptions {
 
 /// The options of the membership, with this node's record.
 fn membership(config: KvConfig, me: &Owner, data: &Node, identity: &Identity) -> MemberOptions {
-    let KvConfig { cluster, node, listen, gossip, advertise, .. } = config;
+    let KvConfig { cluster, adopts_partitions, node, listen, gossip, advertise, .. } = config;
     let record = NodeRecord {
         id: me.node.clone(),
         zone: node.zone,
@@ -222,6 +227,7 @@ fn membership(config: KvConfig, me: &Owner, data: &Node, identity: &Identity) ->
         phase: Phase::Active,
     };
     let mut options = MemberOptions::node(cluster, record, identity.generation());
+    options.adopts_partitions = adopts_partitions;
     options.gossip = gossip.config;
     options.keyring = gossip.keyring;
     options.keyring_file = gossip.keyring_file;

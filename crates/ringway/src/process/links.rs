@@ -11,7 +11,7 @@ use ringway_member::{Keyring, Member, MemberHandle, Readiness};
 use ringway_node::owner::MemberBridge;
 use ringway_node::{EarlyCrashes, Identity, OwnerHandle, Readmission, partition_count};
 use ringway_proxy::ClaimHints;
-use ringway_topology::{ClusterUuid, PartitionCount};
+use ringway_topology::{ClusterUuid, SnapshotCell};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -47,7 +47,7 @@ pub(super) fn connect(
     }
     if let Some(owner) = owner.cloned() {
         let keyring = member.keyring();
-        let partitions = member.snapshot().load().settings().partitions;
+        let snapshot = member.snapshot();
         let (readiness, member) = (member.readiness(), member.handle());
         tasks.push(tokio::spawn(pass_keys(keyring, owner.clone())));
         let start = start_ownership(
@@ -55,7 +55,7 @@ pub(super) fn connect(
             member,
             owner.clone(),
             identity,
-            partitions,
+            snapshot,
             early_crashes.clone(),
             failure_sender,
         );
@@ -140,13 +140,14 @@ async fn start_ownership(
     member: MemberHandle,
     owner: OwnerHandle,
     identity: Arc<Mutex<Identity>>,
-    partitions: PartitionCount,
+    snapshot: SnapshotCell,
     early_crashes: EarlyCrashes,
     failure_sender: watch::Sender<Option<String>>,
 ) -> bool {
     if readiness.wait_for(Readiness::is_ready).await.is_err() {
         return false;
     }
+    let partitions = snapshot.load().settings().partitions;
     let start_mark = tokio::task::spawn_blocking(move || {
         early_crashes.assume_crash();
         let mut identity = identity.lock().unwrap_or_else(PoisonError::into_inner);

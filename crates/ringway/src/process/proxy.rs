@@ -99,6 +99,7 @@ pub(crate) async fn start(
     let first_lists = super::state::sections_without_committed_list(&state, &config);
     let ProxyConfig {
         cluster: settings,
+        adopts_partitions,
         router,
         listen,
         admin_hosts,
@@ -139,7 +140,8 @@ pub(crate) async fn start(
     let placement_name = settings.name.clone();
     let group = match group_settings.clone() {
         Some(GroupSettings { gossip, listen }) => {
-            let member = start_router(servers::group_settings(), &me, (listen, advertise.clone()), gossip);
+            let member =
+                start_router(servers::group_settings(), false, &me, (listen, advertise.clone()), gossip);
             Some(member.await.context("the group of companions")?)
         }
         None => None,
@@ -152,7 +154,7 @@ pub(crate) async fn start(
             (cluster, ClaimHints::default())
         }
         None if has_pools_only => (FollowedCluster::pools_only(settings, me), ClaimHints::default()),
-        None => FollowedCluster::join(settings, me, listen, advertise, gossip).await?,
+        None => FollowedCluster::join(settings, adopts_partitions, me, listen, advertise, gossip).await?,
     };
 
     let names = proxy.routing.routes.iter().map(|route| route.name.clone()).collect();

@@ -147,6 +147,7 @@ impl Group {
                 addr: gossip_address(at),
             },
             keyring: Keyring::none(),
+            adopts_partitions: false,
             keyring_on_disk: None,
             seed: self.rng.next_u64(),
             kind: if server.is_some() { MemberKind::Node } else { MemberKind::Router },

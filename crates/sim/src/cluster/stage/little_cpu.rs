@@ -14,10 +14,10 @@ use crate::node::Node;
 use crate::rng::Rng;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// The default of `cluster.partitions`.
-const DEFAULT_PARTITIONS: u32 = 16_384;
-/// One seed in this many has [`DEFAULT_PARTITIONS`]. The others have fewer partitions, and slower nodes in return.
-const DEFAULT_EVERY: u64 = 50;
+/// The number of a large cluster, and of one that an earlier release has founded.
+const MANY_PARTITIONS: u32 = 16_384;
+/// One seed in this many has [`MANY_PARTITIONS`]. The others have fewer partitions, and slower nodes in return.
+const MANY_EVERY: u64 = 50;
 const FEWER_PARTITIONS: u32 = 1_024;
 /// A real node needs a few microseconds of CPU time for a step, so this is about a hundredth of a core.
 const STEP_TIME_MAX: Duration = Duration::from_micros(300);
@@ -31,8 +31,8 @@ const RECOVERY_STEPS_MAX: u32 = 300;
 pub fn little_cpu(options: ExploreOptions) -> ClusterScenarioOutcome {
     let mut rng = Rng::new(options.seed ^ 0x5107_c0de);
     let nodes = [3, 3, 4, 5][rng.below(4)];
-    let has_defaults = options.seed % DEFAULT_EVERY == DEFAULT_EVERY - 1;
-    let partitions = if has_defaults { DEFAULT_PARTITIONS } else { FEWER_PARTITIONS };
+    let has_many = options.seed % MANY_EVERY == MANY_EVERY - 1;
+    let partitions = if has_many { MANY_PARTITIONS } else { FEWER_PARTITIONS };
     let led = partitions / nodes as u32;
     let step_times = draw_step_times(&mut rng, nodes, led);
     let recovery_max = step_times.iter().copied().max().unwrap_or_default() * RECOVERY_STEPS_MAX * led;
