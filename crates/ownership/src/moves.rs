@@ -355,11 +355,7 @@ impl Replica {
         let Some(planned_move) = &term.planned_move else { return };
         match planned_move.phase {
             MovePhase::Preparing if self.is_ready_for_fence(node) => self.fence(node),
-            MovePhase::Copying if self.is_ready_for_fence(node) => {
-                if node.queues.fences.insert(self.partition) {
-                    node.timers.set_by(Timer::Moves, node.now);
-                }
-            }
+            MovePhase::Copying if self.is_ready_for_fence(node) => node.queue_fence(self.partition),
             MovePhase::Fenced => {
                 // Whether the whole log is committed and durable here. The next epoch starts after it.
                 let is_fully_committed = self.commit == last && term.durable >= last;

@@ -33,6 +33,14 @@ pub(crate) enum Work {
 }
 
 impl Node {
+    /// Lets a move whose joiners have their copies wait for the next batch of fences.
+    pub(crate) fn queue_fence(&mut self, partition: Partition) {
+        let is_new = self.queues.fences.insert(partition);
+        if is_new {
+            self.timers.set_by(Timer::Moves, self.now);
+        }
+    }
+
     /// Takes the moves that may fence their partitions now.
     pub(crate) fn next_fences(&mut self) -> Vec<Partition> {
         let fences_max = self.timing().fences_max;
