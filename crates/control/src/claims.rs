@@ -121,7 +121,7 @@ impl ClaimTracker {
         }
     }
 
-    /// Changes the number of partitions. The member must not have found its cluster yet, so it knows no claim.
+    /// Changes the number of partitions, and forgets all claims. The member must not have found its cluster yet.
     pub(crate) fn set_partitions(&mut self, partitions: u32) {
         *self = Self::new(partitions, self.me.take());
     }

@@ -208,6 +208,7 @@ impl Plane {
             let (accepted, cluster) = (list.clone(), record.cluster);
             return self.fail(FatalReason::BoundElsewhere { accepted, formed, cluster });
         }
+        self.adopt_from_record(now, &record);
         match first_claims(&self.settings, CONTRACT_VERSION, &record) {
             Ok(claims) => self.follow_bootstrap_record(record, &claims),
             Err(reason) => self.fail(reason),

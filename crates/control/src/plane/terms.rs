@@ -15,6 +15,7 @@ use ringway_topology::{ClusterSettings, Ownership};
 
 use super::options::CLAIMED_PARTITIONS_MAX;
 use super::{Plane, PlaneOptions};
+use crate::records::claim::CLAIM_KEY_PREFIX;
 use crate::records::{BOOTSTRAP_KEY, BootstrapRecord, Record};
 use crate::view::{FatalReason, PlaneEvent};
 
@@ -55,7 +56,6 @@ impl Plane {
         }
         match adopted(&self.settings, terms, true) {
             Some(settings) if self.may_adopt(&settings) => {
-                self.gossip.set_terms(settings.terms().into_bytes());
                 self.adopt(now, settings);
                 self.gossip.join(now, &[by]);
             }
@@ -83,15 +83,33 @@ impl Plane {
         !claimed.formation.is_founder() || (theirs.replicas == self.settings.replicas && !has_default)
     }
 
+    /// Adopts the numbers of a bootstrap record. It can arrive before any refusal, from a member that has just adopted them.
+    pub(super) fn adopt_from_record(&mut self, now: Duration, record: &BootstrapRecord) {
+        let Some(settings) = adopted(&self.settings, record.terms.as_bytes(), true) else { return };
+        if settings != *self.settings && self.may_adopt(&settings) {
+            self.adopt(now, settings);
+        }
+    }
+
     fn adopt(&mut self, now: Duration, settings: ClusterSettings) {
-        if settings.partitions != self.settings.partitions
-            && let Some(claimed) = &mut self.claimed
-        {
-            claimed.claims.set_partitions(settings.partitions.get());
-            claimed.formation.note_change();
+        self.gossip.set_terms(settings.terms().into_bytes());
+        if settings.partitions != self.settings.partitions {
+            self.set_partitions(settings.partitions.get());
         }
         self.settings = Arc::new(settings);
         self.update_replicas(now);
+    }
+
+    /// Reads the claims in gossip again, because some may have been out of range.
+    fn set_partitions(&mut self, partitions: u32) {
+        let Some(claimed) = &mut self.claimed else { return };
+        claimed.claims.set_partitions(partitions);
+        claimed.formation.note_change();
+        let claims = self.gossip.records().filter(|record| record.key.starts_with(CLAIM_KEY_PREFIX));
+        let claims = claims.map(|record| (record.key.to_owned(), record.version, Arc::clone(record.value)));
+        for (key, version, value) in Vec::from_iter(claims) {
+            self.absorb_claim(&key, version, &value);
+        }
     }
 
     /// Runs the placement with the cluster's numbers, if one has changed.

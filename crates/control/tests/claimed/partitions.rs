@@ -1,6 +1,7 @@
 //! Members whose files leave the number of partitions to the cluster.
 
 use ringway_control::FatalReason;
+use ringway_control::records::claim as wire;
 use ringway_topology::settings::CLAIMED_PARTITIONS_DEFAULT;
 
 use super::orders::SETTLED;
@@ -30,6 +31,30 @@ fn member_without_a_number_of_partitions_adopts_that_of_its_cluster() {
         for at in [joined, router, restarted, without_records] {
             assert!(world.member(at).is_ready(), "{partitions}: {}", reason(&world.member(at).plane));
             assert_eq!(world.member(at).map().digest(), world.member(members[0]).map().digest());
+        }
+    }
+}
+
+#[test]
+fn member_adopts_the_number_from_records_that_arrive_before_a_refusal() {
+    for (partitions, moved) in [(256, 7), (4_096, 4_000)] {
+        let mut world = World::new();
+        let members = cluster_of(&mut world, &claimed(partitions), 3);
+        world.run(SETTLED);
+        let records = world.member(members[0]).plane.lasting_records();
+        let (key, version, value) = records.iter().find(|(key, ..)| key == "bootstrap").unwrap();
+        let moved_claim = wire::encode(&claim(moved, 2, &[2, 3, 1]));
+        let default = claimed(CLAIMED_PARTITIONS_DEFAULT);
+
+        world.crash(members[2]);
+        for options in [again(founder(3, &[1, 2, 3])), newcomer(4), router(9)] {
+            let at = world.start(without_number(options));
+            world.meet_record(at, &default, &wire::key(Partition(moved)), 2, moved_claim.clone());
+            world.meet_record(at, &default, key, *version, value.clone());
+            world.join(at, members[0]);
+            world.run(SETTLED);
+            assert!(world.member(at).is_ready(), "{partitions}: {}", reason(&world.member(at).plane));
+            assert_eq!(shown(&world, at, moved), (2, names(&[2, 3, 1])));
         }
     }
 }
