@@ -62,6 +62,10 @@ impl PeerActivity {
         self.unanswered.get(peer).is_some_and(|requests| requests.first_at + self.lease <= now)
     }
 
+    pub(crate) fn silent(&self, now: Duration) -> impl Iterator<Item = &Owner> {
+        self.unanswered.keys().filter(move |peer| self.is_silent(now, peer))
+    }
+
     /// When any election of this peer last made progress.
     pub(crate) fn last_election_step(&self, peer: &Owner) -> Option<Duration> {
         self.election_steps.get(peer).copied()

@@ -28,6 +28,10 @@ impl Ownership {
             return false;
         }
         let is_cut_off = self.owned_claims().any(|claim| self.lacks_quorum_for(claim, &silent));
+        if is_cut_off {
+            // Gossip suspects such owners now and then. Without probes, they would stop counting as silent.
+            silent.extend(self.node().peers.silent(now).cloned());
+        }
         for owner in &silent {
             self.probe(owner);
         }

@@ -200,13 +200,16 @@ mod tests {
 
     #[test]
     fn only_node_that_reaches_a_quorum_takes_each_partition_over_once() {
-        let all_but_hub = Vec::from_iter(links(NODES - 1));
-        for seed in 0..3 {
-            let options = ExploreOptions { seed, ..ExploreOptions::default() };
-            let outcome = play_broken(options, NODES, NODES, &all_but_hub).outcome;
-            assert_eq!(outcome.violation, None);
-            let takeovers = outcome.tally.counts["takeover"];
-            assert!(takeovers <= 32, "{takeovers} takeovers of 32 partitions");
+        for reached in [2, NODES - 1] {
+            let is_intact = |(from, to): &Link| from.min(to) == &0 && from.max(to) <= &reached;
+            let broken = Vec::from_iter(links(NODES).filter(|link| !is_intact(link)));
+            for seed in 0..3 {
+                let options = ExploreOptions { seed, ..ExploreOptions::default() };
+                let outcome = play_broken(options, NODES, NODES, &broken).outcome;
+                assert_eq!(outcome.violation, None);
+                let takeovers = outcome.tally.counts["takeover"];
+                assert!(takeovers <= 32, "{takeovers} takeovers of 32 partitions, {reached} nodes reached");
+            }
         }
     }
 
