@@ -39,8 +39,9 @@ const REPEAT_DOUBLINGS_MAX: u32 = 6;
 /// The heartbeats of idle partitions leave in this many groups, evenly spread over `heartbeat_max`. A single group would
 /// fill the queues of a slow node for a second. Single heartbeats would cost a system call each.
 const HEARTBEAT_GROUPS: u32 = 25;
-/// So many consecutive partitions are in one group, because their states are close to each other in memory.
-const HEARTBEAT_NEIGHBOURS: u32 = 32;
+/// So many consecutive partitions are in one group, because their states are close to each other in memory. A cluster with
+/// few partitions thus has few groups, and its idle nodes rarely wake up.
+pub(crate) const HEARTBEAT_NEIGHBOURS: u32 = 256;
 
 /// The state of a primary, from its election to the end of its term.
 #[derive(Debug)]

@@ -1,6 +1,7 @@
 //! Recoveries of many partitions at once, and replies that are late.
 
 use super::*;
+use crate::replication::HEARTBEAT_NEIGHBOURS;
 
 const MANY: u32 = 2_000;
 
@@ -128,7 +129,7 @@ fn heartbeats_of_idle_partitions_are_spread_and_wait_for_a_backlog() {
         heartbeats.push(world.wire.iter().filter(is_append).count() as u32);
     }
     assert_eq!(heartbeats.iter().sum::<u32>(), 2 * MANY);
-    assert!(heartbeats.chunks(100).all(|period| period.iter().sum::<u32>() <= MANY / 10));
+    assert!(heartbeats.chunks(100).all(|period| period.iter().sum::<u32>() <= 2 * HEARTBEAT_NEIGHBOURS));
 
     let later = world.now + ms(1_000);
     let node = world.node(1);
