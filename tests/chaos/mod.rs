@@ -3,7 +3,7 @@
 //! may see errors only in `cuts`, where the network is cut, and in `phases`, where their proxy is killed.
 //!
 //! The tests run at two scales. CI uses the small one. `cargo xtask long chaos` uses the full one:
-//! five nodes with default settings and 100 MB each, 2,000 requests/s, and some values of up to 4 MiB.
+//! five nodes with default settings, a fifth of the machine's highest rate, and some values of up to 4 MiB.
 //! The tests in `cuts` need root, for network namespaces.
 //! Only `cargo xtask long cuts` runs them, at full scale. The two tests that need minutes at either scale are long runs, too.
 

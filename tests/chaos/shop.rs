@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::support::{Client, Process, free_port, now, run_json, run_ok};
+use crate::support::{Client, Process, free_port, now, run_json, run_ok, timed};
 
 const AUTHORIZATION: (&str, &str) =
     ("Authorization", "Bearer 5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a");
@@ -19,6 +20,8 @@ const PARTITIONS_SMALL: u32 = 256;
 const PARTITIONS_DEFAULT: u32 = 1_024;
 /// Number of copies of every partition.
 const REPLICAS: u8 = 3;
+/// The load of the full scale, as a share of the machine's highest rate.
+const FULL_SHARE: f64 = 0.2;
 /// Time limit for the cluster to settle: longer than moving all data of the full scale takes on a slow machine.
 pub(crate) const SETTLING_MAX: Duration = Duration::from_secs(300);
 
@@ -58,10 +61,11 @@ impl Scale {
     pub(crate) fn chosen() -> Self {
         match std::env::var("RINGWAY_CHAOS").as_deref() {
             Ok("full") => {
-                let rate = variable_or("RINGWAY_CHAOS_RATE", 2_000);
+                static HIGHEST_RATE: LazyLock<f64> = LazyLock::new(highest_rate);
+                let rate = (*HIGHEST_RATE * FULL_SHARE) as u32;
                 Self {
                     rate,
-                    // At the default rate, these are 172 MB. Three copies on five nodes make 103 MB each.
+                    // At 1,000 requests a second, these are 86 MB. Three copies on five nodes make 52 MB each.
                     keys: 84 * rate,
                     // As in YCSB.
                     value_bytes: 1_024,
@@ -73,6 +77,21 @@ impl Scale {
             Err(_) => Self { rate: 200, keys: 1_000, value_bytes: 512, seconds: 8, runs: 1 },
         }
     }
+}
+
+/// The rate at which a new cluster serves 128 connections on this machine, with as many writes as reads.
+fn highest_rate() -> f64 {
+    let cluster = ChaosCluster::start();
+    let load = |flags: &str| {
+        let workload = "--keys 5000 --value-bytes 1024 --read-ratio 0.5 --max-error-rate 1 --json -";
+        let command = format!("load --target {} {workload} {flags}", cluster.proxy.url);
+        run_json(&Vec::from_iter(command.split(' ')))
+    };
+    load("--preload --rate 1 --duration 1s");
+    let (report, took) = timed(|| load("--rate 25000 --duration 2s --connections 128 --timeout 60s"));
+    let rate = report["ok"].as_f64().expect("the served requests") / took.as_secs_f64();
+    eprintln!("the highest rate is {rate:.0}/s");
+    rate
 }
 
 /// A process of the cluster, and its addresses.
