@@ -36,10 +36,11 @@ use crate::options::CHUNK_BYTES;
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
 /// Longest pause between two attempts on a full disk.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
-/// Time between two runs of the garbage collection under load, and during exports. Each run causes writes of its own.
-/// More frequent runs would slow down the moves of partitions, and these moves cause the garbage. An idle flusher makes
-/// no pause between the runs.
+/// The longest pause of the garbage collection. It applies during exports, whose snapshots keep the engine from reusing
+/// pages.
 const GC_PERIOD: Duration = Duration::from_secs(1);
+/// The pause after a run of the garbage collection, as a multiple of the run's duration. Requests get that time.
+const GC_PAUSE_FACTOR: u32 = 19;
 /// Before a compaction, one in this many runs of the garbage collection is synced.
 const UNSYNCED_SWEEPS_MAX: u64 = 32;
 /// The maximum number of steps of copies in one transaction. The steps of a transaction share one fsync, which
@@ -50,6 +51,8 @@ const COPY_ROWS_MAX: usize = 4_096;
 
 /// Number of complete copies that are synced at once, although further steps are queued.
 const UNSYNCED_COPIES_MAX: usize = 8;
+/// Fewer copies are synced at most this often. A synced transaction takes much more CPU time than a small copy.
+const COPY_SYNC_PERIOD: Duration = Duration::from_millis(100);
 
 /// A command to the flusher thread.
 pub(super) enum FlusherCommand {
@@ -92,8 +95,9 @@ pub(super) struct Flusher {
     stale: BTreeSet<DataGeneration>,
     /// Staged copies in progress.
     unfinished_copies: BTreeSet<DataGeneration>,
-    /// When garbage was last collected.
-    last_sweep: Instant,
+    sweep_pause_end: Instant,
+    /// Until then, a complete copy waits for others that share its fsync.
+    next_copy_sync_at: Instant,
     /// Whether there may be garbage to collect. This saves a search through thousands of copies after each step of a
     /// copy.
     may_have_garbage: bool,
@@ -114,7 +118,8 @@ impl Flusher {
             deferred_command: None,
             stale,
             unfinished_copies: BTreeSet::new(),
-            last_sweep: now(),
+            sweep_pause_end: now(),
+            next_copy_sync_at: now(),
             may_have_garbage: true,
             fatal_error: None,
             is_stopping: false,
@@ -152,7 +157,7 @@ impl Flusher {
         }
         // The wait needs a limit, because garbage is collected only after it. Batches do not go through this queue,
         // so it can stay empty even under load.
-        let pause = if self.stale.is_empty() { CHECK_PERIOD } else { GC_PERIOD };
+        let pause = self.next_sweep_at().saturating_duration_since(now()).min(CHECK_PERIOD);
         match self.commands.recv_timeout(pause) {
             Ok(command) => Some(command),
             Err(RecvTimeoutError::Timeout) => None,
@@ -284,6 +289,9 @@ impl Flusher {
                     None => drop(done.send(written.clone())),
                 }
             }
+            if is_synced {
+                self.next_copy_sync_at = now() + COPY_SYNC_PERIOD;
+            }
             if is_synced || written.is_err() {
                 for (generation, tag, state, done) in unsynced_copies.drain(..) {
                     if written.is_ok() {
@@ -306,16 +314,25 @@ impl Flusher {
         }
     }
 
-    /// Returns the step with the steps of copies that are queued directly behind it.
+    /// Returns the step with the steps of copies that follow it directly.
     fn collect_steps(&mut self, first: CopyStep) -> Vec<CopyStep> {
         let mut rows = first.rows.len();
         let mut steps = vec![first];
         while steps.len() < COPY_STEPS_MAX && rows < COPY_ROWS_MAX {
-            match self.commands.try_recv().ok() {
+            // An unfinished copy sends its next rows only after these are written.
+            let may_wait =
+                steps.len() < UNSYNCED_COPIES_MAX && steps.iter().all(|step| step.completion.is_some());
+            let wait = if may_wait {
+                self.next_copy_sync_at.saturating_duration_since(now())
+            } else {
+                Duration::ZERO
+            };
+            match self.commands.recv_timeout(wait).ok() {
                 Some(FlusherCommand::Copy(step)) => {
                     rows += step.rows.len();
                     steps.push(step);
                 }
+                Some(FlusherCommand::Wake) => self.may_have_garbage = true,
                 other => {
                     self.deferred_command = other;
                     break;
@@ -470,23 +487,28 @@ impl Flusher {
         }
     }
 
-    /// Removes some garbage rows: at once when the store is idle or short of space, and otherwise once every
-    /// [`GC_PERIOD`].
+    /// Removes some garbage rows if a run is due. Only a store that is short of space makes no pauses.
     fn collect_garbage(&mut self) {
-        let shared = Arc::clone(&self.shared);
-        let is_idle = shared.queue_is_empty() && !shared.is_exporting();
-        let is_short = shared.disk.space().is_low;
-        let is_urgent = self.may_have_garbage && (is_idle || is_short);
-        let is_due = is_urgent || now().saturating_duration_since(self.last_sweep) >= GC_PERIOD;
-        if !is_due || self.is_stopping {
+        let started = now();
+        if started < self.next_sweep_at() || self.is_stopping {
             return;
         }
+        let is_short = self.shared.disk.space().is_low;
         // The engine reuses the pages only after a durable commit.
-        let durability = if is_short { Durability::Immediate } else { Durability::None };
-        if self.sweep(durability) {
-            shared.check_disk();
-            shared.wake();
-        }
+        let has_swept = self.sweep(if is_short { Durability::Immediate } else { Durability::None });
+        let is_blocked = !has_swept && self.may_have_garbage;
+        let pause = if is_short && !is_blocked {
+            Duration::ZERO
+        } else if is_blocked || self.shared.is_exporting() {
+            GC_PERIOD
+        } else {
+            GC_PERIOD.min(now().saturating_duration_since(started) * GC_PAUSE_FACTOR)
+        };
+        self.sweep_pause_end = now() + pause;
+    }
+
+    fn next_sweep_at(&self) -> Instant {
+        if self.may_have_garbage { self.sweep_pause_end } else { self.sweep_pause_end + GC_PERIOD }
     }
 
     /// Removes some rows of a garbage generation, if there is one and the disk allows it. Returns whether it did.
@@ -495,7 +517,6 @@ impl Flusher {
         if self.fatal_error.is_some() || shared.is_waiting_for_space() || !shared.disk.takes_deletes() {
             return false;
         }
-        self.last_sweep = now();
         let garbage = self.find_garbage();
         self.may_have_garbage = garbage.is_some();
         let Some(generation) = garbage else { return false };
@@ -516,8 +537,10 @@ impl Flusher {
     }
 
     /// A garbage generation that is neither in use nor in the memtable.
-    fn find_garbage(&self) -> Option<DataGeneration> {
+    fn find_garbage(&mut self) -> Option<DataGeneration> {
         let memtable = self.shared.memtable.read();
+        // The table has an installed copy until the next flush. Each search would pass thousands of them.
+        self.stale.retain(|generation| !memtable.is_current(*generation));
         let mut stale = self.stale.iter().copied();
         stale.find(|generation| {
             !self.unfinished_copies.contains(generation) && memtable.can_sweep(*generation)

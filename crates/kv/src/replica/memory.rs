@@ -247,11 +247,16 @@ impl MemtableContent {
         rows
     }
 
+    /// Whether the generation has the data of its partition.
+    pub(super) fn is_current(&self, generation: DataGeneration) -> bool {
+        self.current_generations.get(&generation.partition) == Some(&generation.number)
+    }
+
     /// Whether the rows of a garbage generation can be removed: neither the memtable nor a staged copy refers to them.
     pub(super) fn can_sweep(&self, generation: DataGeneration) -> bool {
         let DataGeneration { partition, number } = generation;
         let has_row = |rows: &ChangedRows| rows.stale.contains_key(&generation);
-        self.current_generations.get(&partition) != Some(&number)
+        !self.is_current(generation)
             && !has_row(&self.active)
             && !self.flushing.as_deref().is_some_and(has_row)
             && !self

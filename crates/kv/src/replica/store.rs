@@ -547,10 +547,6 @@ impl ReplicaShared {
         self.metrics.store.queue.set(self.queued.load(Ordering::Acquire) as i64);
     }
 
-    pub(super) fn queue_is_empty(&self) -> bool {
-        self.queued.load(Ordering::Acquire) == 0
-    }
-
     pub(super) fn is_exporting(&self) -> bool {
         Arc::strong_count(&self.exports) > 1
     }
