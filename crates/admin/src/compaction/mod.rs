@@ -28,6 +28,8 @@ const WAIT_MAX: Duration = Duration::from_secs(120);
 const POLL_PAUSE: Duration = Duration::from_millis(250);
 /// How often the node checks its own store and partitions.
 const CHECK_PERIOD: Duration = Duration::from_millis(100);
+/// How often it checks a disk that has enough space.
+const SPACE_CHECK_PERIOD: Duration = Duration::from_secs(1);
 /// A forced compaction begins when no partition has left this node for so long.
 const HAND_OVER_STALL_MAX: Duration = Duration::from_secs(3);
 /// The least pause before a due compaction is tried again: after an obstacle, and after a failure.
@@ -58,7 +60,8 @@ pub(super) async fn compact_when_due(state: Arc<AdminState>) {
     let mut next_look_at = Duration::ZERO;
     let mut has_refused = false;
     loop {
-        tokio::time::sleep(CHECK_PERIOD).await;
+        let is_low = node.store.disk_space().is_some_and(|space| space.is_low);
+        tokio::time::sleep(if is_low { CHECK_PERIOD } else { SPACE_CHECK_PERIOD }).await;
         let Some(space) = node.store.disk_space().filter(|space| space.is_compaction_due) else {
             has_refused = false;
             continue;
