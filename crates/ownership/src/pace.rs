@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 /// The units of a move that copies nothing. It is cheap, and usually relieves a node that leads too many partitions.
-const HANDOVER_UNITS: f64 = 0.125;
+const HANDOVER_UNITS: f64 = 0.25;
 /// So many bytes of a copy count as much as its start, which makes both stores flush.
 const UNIT_BYTES: f64 = 256.0 * 1024.0;
 /// The lowest rate, in units per second.
