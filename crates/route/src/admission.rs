@@ -71,6 +71,7 @@ pub struct ServiceTimes {
 }
 
 /// The time from one response until the first response that is at least `slow` later. So a silent node ends no round.
+/// Only in overload does a round also end after `wait_max`, if requests have ended without a response.
 #[derive(Debug, Clone, Copy)]
 struct Round {
     began: Duration,
@@ -152,11 +153,25 @@ impl AdmissionControl {
     /// and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998.
     #[inline]
     pub fn admits(&mut self, partition: Partition, now: impl FnOnce() -> Duration) -> bool {
+        if self.overload.is_none() {
+            return true;
+        }
+        self.admits_in_overload(partition, now())
+    }
+
+    #[cold]
+    fn admits_in_overload(&mut self, partition: Partition, now: Duration) -> bool {
+        // A client that leaves frees its place, but the node still does the work. If all clients leave, no response ends
+        // the round, and the limit would stay above the node's rate for ever.
+        if now >= self.round.began + self.wait_max && self.round.ends > self.round.responses {
+            self.end_round(now);
+        }
         let Some(overload) = &mut self.overload else { return true };
-        let now = now();
         if now > overload.confirmed_at + overload.target + self.wait_max / 4 {
+            self.overload = None;
+            self.backlog = Backlog::default();
             // The admitted rate was no usual one, so a relapse gets no time to catch up.
-            (self.overload, self.backlog, self.usual_rate) = (None, Backlog::default(), 0.0);
+            self.usual_rate = 0.0;
         } else if self.open + self.open_by_partition[slot(partition)] >= overload.open_max.max(self.floor) {
             overload.confirmed_at = now;
             return false;

@@ -234,6 +234,39 @@ fn backlog_at_another_limit_counts_as_overload() {
     assert!(run.longest_ms(3_000) < 200, "{} ms at {}/s", run.longest_ms(3_000), run.per_second);
 }
 
+/// The node serves 1,000 requests a second, stalls for 3 s, and then serves 40. It also works for clients that have left.
+#[test]
+fn limit_falls_when_all_clients_leave_before_their_responses() {
+    let ms = Duration::from_millis;
+    let mut control = AdmissionControl::default();
+    let mut queue = VecDeque::new();
+    let mut waiting = BTreeMap::new();
+    let mut served_in_last_ten_seconds = 0;
+    for now in 0..40_000 {
+        for id in 3 * now..3 * (now + 1) {
+            let partition = Partition(id as u32);
+            if control.admits(partition, || ms(now)) {
+                control.begin(partition, true);
+                queue.push_back(id);
+                waiting.insert(id, now);
+            }
+        }
+        let has_finished_one = now < 5_000 || (now >= 8_000 && now % 25 == 0);
+        if has_finished_one
+            && let Some(id) = queue.pop_front()
+            && let Some(sent) = waiting.remove(&id)
+        {
+            control.record_service(ms(now), ServiceTimes { upload: Duration::ZERO, wait: ms(now - sent) });
+            control.end(Partition(id as u32));
+            served_in_last_ten_seconds += u32::from(now >= 30_000);
+        }
+        while let Some(oldest) = waiting.first_entry().filter(|it| now >= it.get() + PATIENCE_MS) {
+            control.end(Partition(oldest.remove_entry().0 as u32));
+        }
+    }
+    assert!(served_in_last_ten_seconds >= 380, "{served_in_last_ten_seconds} of 400 requests were served");
+}
+
 /// The node serves 100 requests a second. Its load rises from 50 to 250.
 #[test]
 fn slow_node_is_protected_alike_with_any_number_of_workers() {
