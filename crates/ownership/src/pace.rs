@@ -6,8 +6,9 @@
 
 use std::time::Duration;
 
-/// The units of a move that copies nothing. It is cheap, and usually relieves a node that leads too many partitions.
-const HANDOVER_UNITS: f64 = 0.25;
+/// Moves that copy nothing, per second at the floor. They are cheap, and relieve a node that leads too many partitions.
+/// In a rolling restart, that node must not still have them when it gets those of the next node.
+const HANDOVERS_AT_FLOOR: f64 = 128.0;
 /// So many bytes of a copy count as much as its start, which makes both stores flush.
 const UNIT_BYTES: f64 = 256.0 * 1024.0;
 /// The lowest rate, in units per second.
@@ -40,6 +41,8 @@ pub struct Load {
 pub(crate) struct Pace {
     /// Units per second; `None` without requests.
     rate: Option<f64>,
+    /// The lowest rate for this node's number of partitions.
+    floor: f64,
     /// When the work so far is paid for, at that rate.
     free_at: Duration,
     /// The mean wait for a CPU in the seconds at the floor, in percent.
@@ -60,6 +63,7 @@ impl Pace {
             return;
         }
         let floor = RATE_MIN.max(partitions as f64 / FLOOR_SECONDS);
+        self.floor = floor;
         let wait = f64::from(load.wait_percent);
         let wait_max = WAIT_PERCENT_MAX.min(self.quiet_wait * WAIT_FACTOR + WAIT_MARGIN_PERCENT);
         let rate = self.rate.unwrap_or(floor);
@@ -88,7 +92,7 @@ impl Pace {
 
     /// Counts a move without joiners.
     pub(crate) fn charge_handover(&mut self, now: Duration) {
-        self.charge(now, HANDOVER_UNITS);
+        self.charge(now, self.floor / HANDOVERS_AT_FLOOR);
     }
 
     /// Counts the start of a copy.
@@ -175,6 +179,16 @@ mod tests {
         for (partitions, floor) in [(256, 8.0), (16_384, 32.0)] {
             let units = Machine { spare: 1.0, quiet_wait: 40, partitions, copy_bytes: 0 }.run(60);
             assert!(units.iter().all(|units| (units - floor).abs() <= 1.0), "{units:?}");
+        }
+    }
+
+    #[test]
+    fn handovers_have_the_same_floor_with_any_number_of_partitions() {
+        for partitions in [256, 1_024, 16_384] {
+            let mut pace = Pace::default();
+            pace.measure(Duration::ZERO, Load { has_requests: true, wait_percent: 90 }, partitions);
+            (0..128).for_each(|_| pace.charge_handover(Duration::ZERO));
+            assert_eq!(pace.delay(Duration::ZERO), Some(SECOND), "{partitions} partitions");
         }
     }
 
