@@ -1,6 +1,6 @@
 //! The primary of a server changes only forward: no command goes to a former one.
 
-use super::client::assert_has;
+use super::client::{RedisClient, assert_has};
 use super::servers::{IMPATIENT, PATIENT, RedisProxy, RedisServer, config};
 use crate::support::eventually;
 
@@ -22,11 +22,14 @@ fn sentinel_of(primary: &RedisServer, epoch: u32) -> RedisServer {
     ))
 }
 
-fn wait_for_writes_at(proxy: &RedisProxy, primary: &RedisServer) {
-    eventually("writes go to the expected primary", || {
-        proxy.client().call("SET b probe");
-        (primary.client().call("DEL b") == "1").then_some(())
+/// Returns the client whose write has arrived. Another client may have a worker that learns of the primary later.
+fn wait_for_writes_at(proxy: &RedisProxy, primary: &RedisServer) -> RedisClient {
+    let (client, _) = eventually("writes go to the expected primary", || {
+        let mut client = proxy.client();
+        client.call("SET b probe");
+        (primary.client().call("DEL b") == "1").then_some(client)
     });
+    client
 }
 
 #[test]
@@ -36,8 +39,8 @@ fn former_primary_gets_no_commands_while_its_successor_is_frozen_or_dead() {
     first.client().call("SAVE");
     first.process.kill();
     second.client().call("REPLICAOF NO ONE");
-    wait_for_writes_at(&proxy, &second);
-    assert_eq!(proxy.client().call("SET a second"), "OK");
+    let mut client = wait_for_writes_at(&proxy, &second);
+    assert_eq!(client.call("SET a second"), "OK");
     second.process.signal("STOP");
     first.start_again();
     assert_has(
@@ -46,8 +49,8 @@ fn former_primary_gets_no_commands_while_its_successor_is_frozen_or_dead() {
     );
     proxy.wait_for_status(&format!("r1 has two primaries: {} is in use", second.address));
     second.process.signal("CONT");
-    wait_for_writes_at(&proxy, &second);
-    assert_eq!(proxy.client().call("GET a"), "second");
+    let mut client = wait_for_writes_at(&proxy, &second);
+    assert_eq!(client.call("GET a"), "second");
     second.process.kill();
     proxy.wait_for_status(&format!("{}: it refuses connections", second.address));
     assert_has(&proxy.client().call("GET a"), "-ERR ringway: ");
@@ -80,8 +83,8 @@ fn primary_that_restarts_from_an_old_snapshot_yields_to_its_promoted_replica() {
     first.start_again();
     proxy.process.signal("CONT");
     proxy.wait_for_status(&format!("r1 has two primaries: {} is in use", second.address));
-    wait_for_writes_at(&proxy, &second);
-    assert_eq!(proxy.client().call("GET a"), "second");
+    let mut client = wait_for_writes_at(&proxy, &second);
+    assert_eq!(client.call("GET a"), "second");
 }
 
 #[test]
