@@ -21,11 +21,11 @@ use crate::run::{self, check, root};
 use crate::scale;
 use crate::sim::{self, LINK_SETS, MIXED_LINKS_SEEDS, SCENARIO_SEEDS};
 use crate::soak;
+use crate::store_costs;
 use crate::table_changes;
 use crate::test::{END_TO_END, Tally};
 use crate::tools::{self, CARGO_DENY, CARGO_FUZZ};
 use crate::upgrade;
-use crate::write_costs;
 
 const SECONDS_DEFAULT: u32 = 600;
 /// Number of outages of each list of servers that `lists` causes.
@@ -74,7 +74,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         ["store-speed", parts @ ..] => return store_speed(parts),
         ["failover", other] => return failover::run(Some(other)),
         ["rebalance", other] => return rebalance::run(Some(other)),
-        ["write-costs", other] => return write_costs::run(Some(other)),
+        ["store-costs", words @ ..] => return store_costs::run(words),
         ["upgrade", earlier] => return upgrade::run(Some(earlier)),
         [name] => (*name, SECONDS_DEFAULT),
         [name, "--seconds", seconds] => {
@@ -95,7 +95,6 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
         "failing-disk" => failing_disk(),
         "compaction" => compaction(),
         "large-store" => large_store(),
-        "write-costs" => write_costs::run(None),
         "resources" => resources(),
         "chaos" => chaos(&["chaos::", "--include-ignored", "--skip", "chaos::cuts::"]),
         "cuts" => cuts(),
@@ -217,7 +216,7 @@ fn unknown(problem: &str) -> Result<()> {
          rebalance [PROGRAM]  a join, a drain, restarts and a crash at 10 to 60 % of the highest rate; needs root\n  \
          compaction   fills, deletes and moves on small disks, by {SPACE_SEEDS} seeds; compacts 1 GB under load\n  \
          large-store  memory and disk space of a node that returns to 1.5 million values; needs 12 GB of disk\n  \
-         write-costs [PROGRAM]  CPU time and disk bytes of a write, beside etcd; needs 30 GB of disk\n  \
+         store-costs [WORD...]  CPU time and disk bytes of reads and writes, beside etcd; needs 30 GB of disk\n  \
          overload-seeds  {CLUSTERS} simulated clusters in overload\n  \
          little-cpu   {CLUSTERS} simulated recoveries of clusters with many partitions and little CPU time\n  \
          mutants      removes each rule of the ownership protocol and of the Redis front in turn; a check must notice\n  \

@@ -11,7 +11,7 @@ use crate::run;
 pub(crate) const NODES: usize = 5;
 pub(crate) const DATA: u16 = 7101;
 pub(crate) const ADMIN: u16 = 7102;
-const GOSSIP: u16 = 7103;
+pub(crate) const GOSSIP: u16 = 7103;
 const PEER: u16 = 7104;
 pub(crate) const ROUTES: &str = "routes: [{ match: { path: \"/kv/{key}\" }, key: { path: key } }]\n";
 

@@ -41,12 +41,12 @@ mod shipped;
 mod sim;
 mod slow_tests;
 mod soak;
+mod store_costs;
 mod table_changes;
 mod test;
 mod tidy;
 mod tools;
 mod upgrade;
-mod write_costs;
 
 use std::process::ExitCode;
 

@@ -3,7 +3,7 @@
 //! `bench-peer backend` answers requests. `bench-peer load` sends requests and checks the answers. `bench-peer floor`
 //! and `redis-floor` are proxies that do nothing but forward, and show what that alone costs. All share [`poll`] (epoll
 //! without a runtime), [`http`] and [`websocket`] (the parts of these protocols that they need) and [`arguments`].
-//! Only [`grpc`] and [`writes`], the load of a store, use libraries for their protocols.
+//! Only [`grpc`] and [`store`], the load of a store, use libraries for their protocols.
 
 mod arguments;
 mod backend;
@@ -13,9 +13,9 @@ mod http;
 mod load;
 mod poll;
 mod redis_floor;
+mod store;
 mod stream;
 mod websocket;
-mod writes;
 
 use std::process::ExitCode;
 
@@ -29,8 +29,8 @@ bench-peer load calls|streams|quiet --target A --seconds S --connections N
 bench-peer load closed|rate|bursts|messages|commands|handshakes|connections|uploads|hold --target A --seconds S
                 [--connections N] [--rate R] [--body BYTES] [--pipeline N] [--certificate FILE]
                 [--request plain|escapes|browser] [--response chunked|closing]
-bench-peer writes --store ringway|etcd --target A --connections N --keys N --body BYTES --first N
-                --count N|--seconds S  stores values";
+bench-peer reads|writes --store ringway|etcd --target A --connections N --keys N --body BYTES --first N
+                --count N|--seconds S  reads or stores values";
 
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();
@@ -40,7 +40,7 @@ fn main() -> ExitCode {
         ["floor", rest @ ..] => floor::run(rest),
         ["redis-floor", rest @ ..] => redis_floor::run(rest),
         ["grpc-backend", rest @ ..] => grpc::backend(rest),
-        ["writes", rest @ ..] => writes::run(rest),
+        [kind @ ("reads" | "writes"), rest @ ..] => store::run(kind, rest),
         ["load", kind @ ("calls" | "streams" | "quiet"), rest @ ..] => grpc::load(kind, rest),
         ["load", kind, rest @ ..] => load::run(kind, rest),
         _ => {

@@ -22,7 +22,7 @@ mod ratios;
 mod report;
 mod row;
 mod settings;
-mod stats;
+pub(crate) mod stats;
 mod training;
 mod variant;
 

@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// The median; `None` without values.
-pub(super) fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
+pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
     let mut values: Vec<f64> = values.into_iter().collect();
     values.sort_unstable_by(f64::total_cmp);
     let middle = values.len() / 2;
@@ -16,10 +16,10 @@ pub(super) fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
 
 /// A median and its confidence interval.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) struct MedianEstimate {
-    pub(super) value: f64,
+pub(crate) struct MedianEstimate {
+    pub(crate) value: f64,
     /// The confidence interval of 95 %. With fewer than six rounds the confidence is lower.
-    pub(super) interval: (f64, f64),
+    pub(crate) interval: (f64, f64),
 }
 
 impl MedianEstimate {
@@ -58,22 +58,22 @@ impl fmt::Display for MedianEstimate {
 
 /// The median of each round's ratio. Other work of the machine affects both values of a round, so their ratio hardly
 /// changes.
-pub(super) fn paired_ratio(mine: &[f64], theirs: &[f64]) -> Option<MedianEstimate> {
+pub(crate) fn paired_ratio(mine: &[f64], theirs: &[f64]) -> Option<MedianEstimate> {
     let both = mine.iter().zip(theirs).filter(|(_, theirs)| **theirs > 0.0);
     MedianEstimate::of(both.map(|(mine, theirs)| mine / theirs))
 }
 
 /// A random number generator. Its seed is not recorded, because any order of the peers will do.
-pub(super) struct Shuffler(u64);
+pub(crate) struct Shuffler(u64);
 
 impl Shuffler {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         use std::hash::{BuildHasher, RandomState};
         Self(RandomState::new().hash_one(0) | 1)
     }
 
     /// Puts the things into a random order.
-    pub(super) fn shuffle<T>(&mut self, items: &mut [T]) {
+    pub(crate) fn shuffle<T>(&mut self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
             // xorshift64
             self.0 ^= self.0 << 13;
