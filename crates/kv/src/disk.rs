@@ -20,6 +20,7 @@ use ringway_node::private::private_file;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use crate::engine::DATABASE_FILE;
+use crate::page_cache::DiskWaits;
 use crate::record::Totals;
 use crate::space::{DiskSpace, Footprint, SpaceFacts, live_bytes};
 
@@ -49,6 +50,8 @@ pub(crate) struct Disk {
     /// During a compaction, the free space below which writes to the database file fail. Otherwise 0.
     compaction_floor_bytes: AtomicU64,
     facts: Mutex<SpaceFacts>,
+    /// The reads of the database file that have waited for the disk.
+    pub(crate) waits: DiskWaits,
     on_fatal: FatalHook,
     #[cfg(test)]
     pub(crate) faults: Faults,
@@ -124,6 +127,7 @@ impl Disk {
             written_bytes: AtomicU64::new(0),
             compaction_floor_bytes: AtomicU64::new(0),
             facts: Mutex::new(SpaceFacts { free_bytes_min, ..SpaceFacts::default() }),
+            waits: DiskWaits::new(),
             on_fatal,
             #[cfg(test)]
             faults: Faults::default(),

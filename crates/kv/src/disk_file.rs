@@ -185,7 +185,7 @@ impl StorageBackend for DiskFile {
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         #[cfg(test)]
         self.disk.faults.read_bytes.fetch_add(out.len() as u64, Ordering::Relaxed);
-        Ok(self.file.read_exact_at(out, offset)?)
+        Ok(self.disk.waits.read_exact_at(&self.file, out, offset)?)
     }
 
     fn set_len(&self, len: u64) -> Result<(), BackendError> {

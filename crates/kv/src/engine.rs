@@ -257,6 +257,20 @@ impl Engine {
         read(&database.begin_read()?)
     }
 
+    /// [`Self::read`] for a short lookup, if that is unlikely to block. `None` also after any error.
+    pub(crate) fn read_without_wait<T>(
+        &self,
+        read: impl FnOnce(&ReadTransaction) -> Result<T, EngineError>,
+    ) -> Option<T> {
+        if !self.disk.waits.are_rare() {
+            return None;
+        }
+        // A compaction holds the lock for its whole time.
+        let guard = self.database.try_read().ok()?;
+        let database = guard.as_ref()?;
+        catch_engine_panic(|| read(&database.begin_read()?)).ok()?.ok()
+    }
+
     /// Like [`Self::read`], for reads during the start of the store. A panic of the engine on damaged pages becomes
     /// an error.
     pub(crate) fn read_at_start<T>(

@@ -64,6 +64,7 @@ mod former_names;
 mod metrics;
 mod node;
 mod options;
+mod page_cache;
 mod pins;
 mod read_ahead;
 mod record;

@@ -61,3 +61,4 @@ pub(crate) use replay::{Replayed, has_log, replay_stopped};
 pub(crate) use tables::{
     ACCEPTORS, META_WAL, REPLICA_HEADS, STATES, open_if_exists, read_acceptor, read_state, read_value,
 };
+pub(crate) use writer::now;

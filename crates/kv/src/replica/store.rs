@@ -279,7 +279,7 @@ impl ReplicatedStore {
         partition: Partition,
         key: &[u8],
         with_content: bool,
-    ) -> Result<Option<(ValueMeta, Option<Bytes>)>, StoreError> {
+    ) -> Result<Option<FoundValue>, StoreError> {
         if self.shared.is_closing() {
             return Err(StoreError::Closed);
         }
@@ -306,22 +306,12 @@ impl ReplicatedStore {
         &self,
         head_key: Vec<u8>,
         with_content: bool,
-    ) -> Result<Option<(ValueMeta, Option<Bytes>)>, StoreError> {
-        self.shared
-            .read(move |txn| {
-                let Some(heads) = open_if_exists(txn, REPLICA_HEADS)? else { return Ok(Ok(None)) };
-                let Some(record) = heads.get(head_key.as_slice())? else { return Ok(Ok(None)) };
-                let head = match ValueHead::decode(&head_key, record.value()) {
-                    Ok(head) => head,
-                    Err(why) => return Ok(Err(StoreError::Corrupt(why.to_owned()))),
-                };
-                let content = match head.content {
-                    ValueContent::Inline(content) if with_content => Some(Bytes::copy_from_slice(content)),
-                    ValueContent::Inline(_) | ValueContent::Chunks(_) => None,
-                };
-                Ok(Ok(Some((head.meta(), content))))
-            })
-            .await
+    ) -> Result<Option<FoundValue>, StoreError> {
+        let look_up = |txn: &ReadTransaction| read_head(txn, &head_key, with_content);
+        if let Some(Ok(found)) = self.shared.engine.read_without_wait(look_up) {
+            return Ok(found);
+        }
+        self.shared.read(move |txn| read_head(txn, &head_key, with_content)).await
     }
 
     /// Copies a value of several chunks out of the memtable or the engine.
@@ -362,6 +352,27 @@ impl ReplicatedStore {
         });
         copied.await.map_err(NoCopy::Failed)?.ok_or(NoCopy::Replaced)
     }
+}
+
+/// A value's metadata, and its content if that was asked for and fits one chunk.
+type FoundValue = (ValueMeta, Option<Bytes>);
+
+fn read_head(
+    txn: &ReadTransaction,
+    head_key: &[u8],
+    with_content: bool,
+) -> Result<Result<Option<FoundValue>, StoreError>, EngineError> {
+    let Some(heads) = open_if_exists(txn, REPLICA_HEADS)? else { return Ok(Ok(None)) };
+    let Some(record) = heads.get(head_key)? else { return Ok(Ok(None)) };
+    let head = match ValueHead::decode(head_key, record.value()) {
+        Ok(head) => head,
+        Err(why) => return Ok(Err(StoreError::Corrupt(why.to_owned()))),
+    };
+    let content = match head.content {
+        ValueContent::Inline(content) if with_content => Some(Bytes::copy_from_slice(content)),
+        ValueContent::Inline(_) | ValueContent::Chunks(_) => None,
+    };
+    Ok(Ok(Some((head.meta(), content))))
 }
 
 impl Drop for ReplicatedStore {

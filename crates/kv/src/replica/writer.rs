@@ -606,6 +606,6 @@ fn bytes(batch: &DiskBatch) -> usize {
     clippy::disallowed_methods,
     reason = "a steady clock paces groups and flushes, and timestamps run on by it"
 )]
-pub(super) fn now() -> Instant {
+pub(crate) fn now() -> Instant {
     Instant::now()
 }
