@@ -128,6 +128,14 @@ fn every_member_of_a_new_cluster_serves_requests_for_every_key() {
     assert_eq!(client.put(&format!("{}/kv/by-node", cluster.nodes[1].url), b"x").status, 201);
     assert_eq!(client.get(&format!("{}/kv/by-node", cluster.proxy.url)).text(), "x");
 
+    let load = ReadWriteLoad::start(&cluster.proxy.url);
+    eventually("the proxy multiplexes concurrent requests", || {
+        let metrics = client.get(&format!("{}/metrics", cluster.proxy.admin)).text();
+        let count = metrics.lines().find_map(|line| line.strip_prefix("ringway_multiplexed_attempts_total "));
+        (count.unwrap() != "0").then_some(())
+    });
+    load.stop_and_verify(&client, &cluster.proxy.url);
+
     let mut uuids = BTreeSet::new();
     for node in &cluster.nodes {
         let text = fs::read_to_string(node.data_dir.join("identity.json")).unwrap();

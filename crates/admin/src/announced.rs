@@ -90,6 +90,7 @@ pub(super) fn all_outside_map(view: &ClusterView, map: &Map) -> Vec<NodeEntry> {
             peer: None,
             phase: Phase::Active,
             health: if server.has_companion() { Health::Alive } else { Health::Left },
+            multiplexes: false,
         }
     };
     view.servers.iter().flatten().filter(|server| map.node_by_id(server.id()).is_none()).map(entry).collect()

@@ -51,6 +51,13 @@ pub enum StrayAction {
 }
 
 impl CompanionOptions {
+    /// Whether proxies may multiplex their requests. HTTP/2 loses the case of header names, and clients of S3 take the
+    /// names of an object's metadata from them.
+    #[must_use]
+    pub fn multiplexes(&self) -> bool {
+        !matches!(self.kind, StoreKind::S3 { .. })
+    }
+
     pub(crate) fn store(&self, authorization: Option<HeaderValue>) -> Store {
         Store::new(StoreOptions {
             address: self.store_address,

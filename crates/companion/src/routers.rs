@@ -59,6 +59,7 @@ fn routers(name: &str, address: SocketAddr, changes: &watch::Sender<u64>) -> Res
         peer: None,
         phase: Phase::Active,
         health: Health::Alive,
+        multiplexes: false,
     };
     let one = PartitionCount::new(1).expect("a power of two");
     let settings = ClusterSettings::new(name.parse().expect("a valid name"), one);

@@ -76,6 +76,11 @@ impl WorkerService for Service {
         self.serve(request, connection).await.unwrap_or_else(refuse)
     }
 
+    fn isolates_streams(&self) -> bool {
+        // The streams of a router belong to different clients.
+        true
+    }
+
     fn wants(&self) -> InspectedHeaders {
         self.routers.to_store.wants()
     }

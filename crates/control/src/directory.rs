@@ -7,9 +7,10 @@ use ringway_topology::{NodeId, Phase, StoreId, Weight};
 use crate::records::{
     BINDING_KEY_PREFIX, BindingRecord, CAUSE_KEY_PREFIX, CONDITION_KEY_PREFIX, ConditionRecord,
     ENDED_KEY_PREFIX, EndedRecord, GONE_KEY_PREFIX, GoneStore, Impairment, KEPT_KEY_PREFIX, KeptKeys,
-    MEMBER_KEY_PREFIX, MemberRecord, NODE_KEY_PREFIX, NodeRecord, ORDER_KEY_PREFIX, Order, OrderPhase,
-    PAUSE_KEY, Pause, REPLICAS_KEY, REPORT_KEY_PREFIX, Record, RecordProblem, ReplicaOrder,
-    SERVER_KEY_PREFIX, STORE_KEY_PREFIX, ServerRecord, StoreRecord, StoreReport, WEIGHT_KEY_PREFIX,
+    MEMBER_KEY_PREFIX, MULTIPLEXING_KEY_PREFIX, MemberRecord, MultiplexingRecord, NODE_KEY_PREFIX,
+    NodeRecord, ORDER_KEY_PREFIX, Order, OrderPhase, PAUSE_KEY, Pause, REPLICAS_KEY, REPORT_KEY_PREFIX,
+    Record, RecordProblem, ReplicaOrder, SERVER_KEY_PREFIX, STORE_KEY_PREFIX, ServerRecord, StoreRecord,
+    StoreReport, WEIGHT_KEY_PREFIX,
 };
 
 /// Largest number of stores that a group remembers as gone.
@@ -20,6 +21,7 @@ const GONE_STORES_MAX: usize = 65_536;
 pub(crate) struct Directory {
     nodes: BoundedMap<NodeId, NodeRecord>,
     members: BoundedMap<String, MemberRecord>,
+    multiplexing: BoundedMap<String, MultiplexingRecord>,
     bindings: BoundedMap<NodeId, BindingRecord>,
     orders: BoundedMap<NodeId, Order>,
     ended: BoundedMap<NodeId, StoreId>,
@@ -44,6 +46,8 @@ pub(crate) enum Change {
     Nodes,
     /// A member's record about itself changed.
     Member,
+    /// As `Member`, and [`Directory::multiplexes`] changed.
+    Multiplexing,
     /// The list of keys that a member has on disk changed.
     Keys,
     /// The condition of a node's disk changed.
@@ -79,6 +83,7 @@ impl Directory {
         Self {
             nodes: BoundedMap::new(nodes_max),
             members: BoundedMap::new(members_max),
+            multiplexing: BoundedMap::new(members_max),
             bindings: BoundedMap::new(nodes_max),
             orders: BoundedMap::new(nodes_max),
             ended: BoundedMap::new(nodes_max),
@@ -105,20 +110,26 @@ impl Directory {
         }
         if let Some(id) = key.strip_prefix(MEMBER_KEY_PREFIX) {
             let record = MemberRecord::decode(value)?;
-            // Member ids follow the rules of node ids.
-            if NodeId::new(id).is_err() {
-                return Err(RecordProblem::WrongKey.into());
+            let multiplexed = self.multiplexes(id);
+            let changed = self.members.put(member_id(id)?, record)?;
+            if self.multiplexes(id) != multiplexed {
+                return Ok(Change::Multiplexing);
             }
-            let changed = self.members.put(id.to_owned(), record)?;
             return Ok(if changed { Change::Member } else { Change::Nothing });
+        }
+        if let Some(id) = key.strip_prefix(MULTIPLEXING_KEY_PREFIX) {
+            let record = MultiplexingRecord::decode(value)?;
+            let multiplexed = self.multiplexes(id);
+            self.multiplexing.put(member_id(id)?, record)?;
+            return Ok(if self.multiplexes(id) == multiplexed {
+                Change::Nothing
+            } else {
+                Change::Multiplexing
+            });
         }
         if let Some(id) = key.strip_prefix(KEPT_KEY_PREFIX) {
             let keys = KeptKeys::decode(value)?;
-            // Member ids follow the rules of node ids.
-            if NodeId::new(id).is_err() {
-                return Err(RecordProblem::WrongKey.into());
-            }
-            let changed = self.keys_on_disk.put(id.to_owned(), keys)?;
+            let changed = self.keys_on_disk.put(member_id(id)?, keys)?;
             return Ok(if changed { Change::Keys } else { Change::Nothing });
         }
         if let Some(id) = key.strip_prefix(BINDING_KEY_PREFIX) {
@@ -203,6 +214,12 @@ impl Directory {
 
     pub(crate) fn gone_stores(&self) -> impl Iterator<Item = StoreId> {
         self.gone_stores.entries.keys().copied()
+    }
+
+    /// Whether the latest known process of a member has invited routers to multiplex their requests.
+    pub(crate) fn multiplexes(&self, id: &str) -> bool {
+        let latest = self.members.entries.get(id).map_or(0, |member| member.generation);
+        self.multiplexing.entries.get(id).is_some_and(|record| record.generation >= latest)
     }
 
     /// The binding that a node has published.
@@ -297,13 +314,20 @@ impl Directory {
             self.nodes.rejected + self.bindings.rejected + self.conditions.rejected + self.causes.rejected;
         let nodes = nodes + self.orders.rejected + self.ended.rejected + self.servers.rejected;
         let stores = self.stores.rejected + self.store_reports.rejected + self.gone_stores.rejected;
-        nodes + stores + self.server_weights.rejected + self.members.rejected + self.keys_on_disk.rejected
+        let members = self.members.rejected + self.multiplexing.rejected + self.keys_on_disk.rejected;
+        nodes + stores + self.server_weights.rejected + members
     }
 
     /// A member's record about itself, if it is of this `generation`.
     pub(crate) fn member(&self, id: &str, generation: u64) -> Option<&MemberRecord> {
         self.members.entries.get(id).filter(|record| record.generation == generation)
     }
+}
+
+/// Member ids follow the rules of node ids.
+fn member_id(id: &str) -> Result<String, RecordProblem> {
+    NodeId::new(id).map_err(|_| RecordProblem::WrongKey)?;
+    Ok(id.to_owned())
 }
 
 /// The id in a record, if it matches the key.

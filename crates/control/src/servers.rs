@@ -85,6 +85,8 @@ pub struct AnnouncedServer {
     pub displaced_by: Option<NodeId>,
     /// Its store, if its companion runs with `--store`.
     pub store: Option<AnnouncedStore>,
+    /// Its companion takes its requests, and routers may multiplex them.
+    pub multiplexes: bool,
 }
 
 impl AnnouncedServer {
@@ -139,6 +141,7 @@ impl AnnouncedServer {
             metadata: BTreeMap::new(),
         };
         let backend = if self.store.is_some() { backend.forwarding() } else { backend };
+        let backend = if self.multiplexes { backend.multiplexing() } else { backend };
         match &self.displaced_by {
             Some(other) => Backend { address: address_of_none(&server.id), ..backend }
                 .stopped(&format!("{other} has taken its address {}", server.address)),
@@ -396,6 +399,7 @@ mod tests {
             has_moved: has("moved"),
             displaced_by: None,
             store: None,
+            multiplexes: false,
         }
     }
 

@@ -297,6 +297,21 @@ fn restarted_node_keeps_its_partitions_at_a_new_address() {
 }
 
 #[test]
+fn map_offers_multiplexing_only_while_the_latest_process_of_a_node_does() {
+    let mut world = World::new();
+    let n1 = world.start(node(1));
+    for (generation, multiplexes) in [(1, false), (2, true), (3, true), (4, false)] {
+        let options = joiner(2);
+        let identity = Identity { generation, ..options.identity.clone() };
+        let n2 = world.start_joining(n1, PlaneOptions { identity, multiplexes, ..options });
+        world.run(SOON);
+        let offers = Vec::from_iter(world.member(n1).map().nodes().iter().map(|node| node.multiplexes));
+        assert_eq!(offers, [false, multiplexes], "generation {generation}");
+        world.crash(n2);
+    }
+}
+
+#[test]
 fn member_status_lists_state_version_and_admin_address_of_other_members() {
     let mut world = World::new();
     let n1 = world.start(PlaneOptions { admin: Some("127.0.0.1:8081".parse().unwrap()), ..node(1) });

@@ -51,6 +51,7 @@ mod former_names;
 mod health;
 pub mod hints;
 pub mod hold;
+pub mod lanes;
 pub mod log_gate;
 pub mod metrics;
 pub mod nodes;

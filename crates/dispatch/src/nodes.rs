@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use crate::admission::NodeAdmission;
 use crate::health::{BackendList, Probe, SharedBackend, SharedBackends};
+use crate::lanes::Lanes;
 use crate::metrics::worker::EJECTED_FAILING;
 use crate::metrics::{NodeMetrics, Observation, StatusClass, WorkerMetrics};
 use crate::owner_history::OwnerHistory;
@@ -70,6 +71,8 @@ pub struct Node {
     pub(crate) metrics: NodeMetrics,
     /// The connections to the node.
     pub pool: Rc<NodePool>,
+    /// Further connections, which requests share.
+    pub lanes: Lanes,
     pub(crate) admission: NodeAdmission,
     /// Empty unless the pool has a queue.
     pub(crate) queue: OnceCell<Arc<BackendQueue>>,
@@ -134,7 +137,8 @@ impl Nodes {
         table.by_index.resize(map.nodes().len(), None);
         // A node at the same address keeps its connections and its open requests.
         table.by_id.retain(|id, node| {
-            let Some((index, _)) = map.node_by_id(id) else { return false };
+            let Some((index, entry)) = map.node_by_id(id) else { return false };
+            node.lanes.are_offered.set(entry.multiplexes);
             let is_same = Arc::ptr_eq(&node.shared, &table.shared[usize::from(index.0)]);
             if is_same {
                 table.by_index[usize::from(index.0)] = Some(Rc::clone(node));
@@ -165,6 +169,7 @@ impl Nodes {
                 place.insert(self.create_node(&entry.id, entry.data, host, transport, shared))
             }
         };
+        node.lanes.are_offered.set(entry.multiplexes);
         *slot = Some(Rc::clone(node));
         Some(Rc::clone(node))
     }
@@ -198,6 +203,7 @@ impl Nodes {
                 Arc::clone(&shared.connections),
             ),
             metrics,
+            lanes: Lanes::default(),
             admission: NodeAdmission::new(),
             queue: OnceCell::new(),
             shared,

@@ -115,6 +115,7 @@ mod tests {
             peer: None,
             phase: Phase::Active,
             health,
+            multiplexes: false,
         };
         let settings = ClusterSettings::new("c".parse().unwrap(), PartitionCount::new(1).unwrap());
         let claims = ClaimTable::derived(1, [&[NodeIndex(0)][..]]);

@@ -69,6 +69,8 @@ pub struct MemberOptions {
     /// The nodes from which the cluster forms. Empty for a router, for a single node, and for a node that
     /// joins an existing cluster.
     pub bootstrap: Vec<NodeId>,
+    /// Whether this member's data listener speaks HTTP/2, so that routers may multiplex their requests. *Default*: no.
+    pub multiplexes: bool,
     /// `host:port` of members to join. Names are resolved again at every attempt. This member's own address
     /// is skipped.
     pub seeds: Vec<String>,
@@ -130,6 +132,7 @@ impl MemberOptions {
             generation,
             kind,
             local: None,
+            multiplexes: false,
             admin: None,
             version: String::new(),
             bootstrap: Vec::new(),
@@ -239,6 +242,7 @@ impl Member {
             seed,
             kind: options.kind,
             local: addresses.record,
+            multiplexes: options.multiplexes,
             admin: addresses.admin,
             version: options.version,
             bootstrap: options.bootstrap,

@@ -108,7 +108,8 @@ impl<S: ReplicaStore> WorkerService for ClaimedService<S> {
     }
 
     fn isolates_streams(&self) -> bool {
-        self.context.router.isolates_streams()
+        // The streams of a router belong to different clients.
+        true
     }
 
     fn continues_work(&self, request: &Request<Body>) -> bool {

@@ -61,6 +61,11 @@ impl<S: PartitionStore> WorkerService for DerivedService<S> {
         self.context.router.is_ready()
     }
 
+    fn isolates_streams(&self) -> bool {
+        // The streams of a router belong to different clients.
+        true
+    }
+
     fn continues_work(&self, request: &Request<Body>) -> bool {
         is_from_router(request)
     }

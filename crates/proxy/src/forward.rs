@@ -4,17 +4,19 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use http::{Response, StatusCode};
-use ringway_dispatch::{AdmittedAttempt, AttemptFailure, Node, NodeRefusal, Pool, RoutedRequest};
+use ringway_dispatch::{AdmittedAttempt, AttemptFailure, Dispatcher, Node, NodeRefusal, Pool, RoutedRequest};
 use ringway_http::body::replayable::ReplayableBody;
 use ringway_http::out_of_line;
 use ringway_http::upstream::{
     Fallback, OutstandingGuard, PreparedRequest, Resend, UpstreamBody, UpstreamCall, UpstreamCallError,
-    UpstreamPools, UpstreamResponseError,
+    UpstreamResponseError,
 };
 use ringway_route::Reason;
+use ringway_route::multiplexing::Lane;
 
 use crate::claim::Claim;
 use crate::forward_http2::forward_http2;
+use crate::forward_multiplexed::{forward_multiplexed, lease_stream};
 use crate::given_up::watched_head;
 use crate::grpc::Deadline;
 use crate::headers::{AttemptRequest, RINGWAY_CLAIM, RINGWAY_OUTCOME};
@@ -62,7 +64,7 @@ fn refusal_of(
 /// What an attempt needs to know about its request and its node. Through the cells the attempt reports to its caller,
 /// even if the caller drops the attempt before it ends.
 pub(crate) struct AttemptState<'a> {
-    pub(crate) connections: &'a UpstreamPools,
+    pub(crate) dispatcher: &'a Dispatcher,
     pub(crate) node: &'a Node,
     pub(crate) request_body: &'a ReplayableBody,
     /// The node keeps to the contract of `claimed` ownership.
@@ -79,6 +81,8 @@ pub(crate) struct AttemptState<'a> {
     pub(crate) wait_terms: &'a dyn Fn() -> (Fallback, Duration),
     /// Whether the request may take a connection that its backend may be about to close.
     pub(crate) resend: Resend,
+    /// The shared connection that the request takes, if that has room.
+    pub(crate) lane: Option<Lane>,
     /// `None` if admission does not apply.
     pub(crate) admitted: Option<&'a AdmittedAttempt<'a>>,
     /// At least a part of the request was, or may have been, sent.
@@ -111,10 +115,18 @@ pub(crate) fn forward(
             }
             None => None,
         };
+        if let Some(lease) = attempt.lane.and_then(|lane| lease_stream(attempt, lane)) {
+            let response = out_of_line(forward_multiplexed(lease, attempt_request, attempt)).await?;
+            if let Some(refusal) = refusal_of(&response, attempt) {
+                return Err(AttemptFailure::Refused { status: response.status().into(), refusal });
+            }
+            *response_slot = Some(response);
+            return Ok(());
+        }
         let wait = |(fallback, time_left)| {
-            attempt.connections.lease(&attempt.node.pool, fallback, time_left, attempt.resend)
+            attempt.dispatcher.connections.lease(&attempt.node.pool, fallback, time_left, attempt.resend)
         };
-        let lease = match attempt.connections.pooled(&attempt.node.pool, attempt.resend) {
+        let lease = match attempt.dispatcher.connections.pooled(&attempt.node.pool, attempt.resend) {
             Some(lease) => lease,
             None => out_of_line(wait((attempt.wait_terms)())).await.map_err(AttemptFailure::NotSent)?,
         };

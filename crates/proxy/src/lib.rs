@@ -40,6 +40,7 @@
 //!     peer: None,
 //!     phase: Phase::Active,
 //!     health: Health::Alive,
+//!     multiplexes: false,
 //! };
 //! let settings = ClusterSettings::new("shop".parse()?, PartitionCount::new(1).unwrap());
 //! let claims = ClaimTable::derived(1, [&[NodeIndex(0)][..]]);
@@ -98,6 +99,7 @@ mod failover;
 mod follow_body;
 mod forward;
 mod forward_http2;
+mod forward_multiplexed;
 mod forwarded;
 mod front_door;
 mod given_up;

@@ -20,6 +20,7 @@ use tokio::time::{Instant, Sleep};
 
 use crate::exchange::{Exchange, is_node_failure};
 use crate::forward::{AttemptState, forward};
+use crate::forward_multiplexed::choose_lane;
 use crate::headers::{RINGWAY_EPOCH, RINGWAY_OUTCOME};
 use crate::router_core::RouterCore;
 use crate::{ReadConsistency, headers, table};
@@ -55,7 +56,7 @@ pub(crate) fn send(
             let mut sending = Sending::new(core, exchange, &target.node);
             let shared = sending.exchange;
             let attempt = AttemptState {
-                connections: &core.dispatcher.connections,
+                dispatcher: &core.dispatcher,
                 node: &target.node,
                 request_body: &shared.request_body,
                 claimed: target.claimed,
@@ -65,6 +66,7 @@ pub(crate) fn send(
                 deadline: shared.deadline(),
                 wait_terms: &move || wait_terms(core, shared),
                 resend: resend(shared, target),
+                lane: choose_lane(shared, target),
                 admitted: admitted.as_ref(),
                 sent: Cell::new(false),
                 response_fault: &shared.facts.response_fault,
@@ -239,6 +241,9 @@ fn record_response(
         record_open_answer(dispatcher, routed, target);
         return AttemptOutcome::Answered;
     };
+    if target.node.lanes.are_offered() && routed.is_safe() {
+        target.node.lanes.record_response(response.body().size_hint().exact());
+    }
     let status = response.status();
     let is_busy = !routed.pool.is_plain && is_busy(response);
     match admitted {

@@ -51,6 +51,7 @@ pub mod chooser;
 mod former_names;
 pub mod health;
 pub mod hold;
+pub mod multiplexing;
 pub mod next_step;
 pub mod outlier;
 pub mod pick;

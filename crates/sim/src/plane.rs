@@ -219,6 +219,7 @@ fn member_plane(
         search: cluster.search,
         debounce_min: ringway_control::plane::DEBOUNCE_MIN_DEFAULT,
         debounce_max: ringway_control::plane::DEBOUNCE_MAX_DEFAULT,
+        multiplexes: false,
     }
 }
 

@@ -30,6 +30,7 @@
 //!     peer: None,
 //!     phase: Phase::Active,
 //!     health: Health::Alive,
+//!     multiplexes: false,
 //! };
 //! let map = |nodes: Vec<NodeEntry>| {
 //!     let weights = nodes.iter().map(|node| (node, node.weight));

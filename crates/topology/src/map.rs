@@ -70,6 +70,8 @@ pub struct NodeEntry {
     pub phase: Phase,
     /// The node's health, which is not part of the digest.
     pub health: Health,
+    /// Whether the node has announced that routers may multiplex their requests to it. Not part of the digest.
+    pub multiplexes: bool,
 }
 
 /// The owners of one partition, primary first, copied out of a map.
@@ -444,6 +446,14 @@ impl Map {
         Self { nodes, ..self.clone() }
     }
 
+    /// The same map with a new [`NodeEntry::multiplexes`] for each node.
+    #[must_use]
+    pub fn with_multiplexing(mut self, multiplexes: impl Fn(&NodeId) -> bool) -> Self {
+        let entry = |node: &NodeEntry| NodeEntry { multiplexes: multiplexes(&node.id), ..node.clone() };
+        self.nodes = self.nodes.iter().map(entry).collect();
+        self
+    }
+
     /// The same map, in which the primaries of `others` stand in for each primary that `is_absent`. Like health,
     /// stand-ins are no part of the digest.
     #[must_use]
@@ -559,7 +569,7 @@ fn nodes_digest(settings: &ClusterSettings, nodes: &[NodeEntry]) -> u64 {
     let mut hash = Xxh3::new();
     hash.update(settings.terms().as_bytes());
     for node in nodes {
-        let NodeEntry { id, zone, weight, store, data, peer, phase, health: _ } = node;
+        let NodeEntry { id, zone, weight, store, data, peer, phase, health: _, multiplexes: _ } = node;
         hash.update(format!("{id} {zone} {} {store} {data} {peer:?} {phase:?}\n", weight.get()).as_bytes());
     }
     hash.digest()
@@ -591,6 +601,7 @@ mod tests {
             peer: None,
             phase,
             health: Health::Alive,
+            multiplexes: false,
         }
     }
 

@@ -143,6 +143,7 @@ mod tests {
             peer: None,
             phase: Phase::Active,
             health,
+            multiplexes: false,
         };
         let nodes = (0..).zip(health).map(node).collect();
         let empty = Map::empty(Arc::clone(&settings));

@@ -288,6 +288,7 @@ fn map_parts(count: usize) -> (Arc<ClusterSettings>, Vec<NodeEntry>, Placement) 
         peer: None,
         phase: Phase::Active,
         health: Health::Alive,
+        multiplexes: false,
     };
     let nodes = membership.nodes().iter().map(entry).collect();
     let placement = Placement::whole(PlacementParams::from(&settings), &membership);

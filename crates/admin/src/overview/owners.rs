@@ -234,6 +234,7 @@ mod tests {
             peer: None,
             phase: Phase::Active,
             health: Health::Alive,
+            multiplexes: false,
         }
     }
 

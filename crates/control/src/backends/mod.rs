@@ -81,12 +81,20 @@ pub struct Backend {
 
 /// The label in [`Backend::metadata`] that stores [`Backend::is_forwarding`].
 const FORWARDING_LABEL: &str = "ringway forwarding";
+/// The label that stores [`NodeEntry::multiplexes`].
+const MULTIPLEXING_LABEL: &str = "ringway multiplexing";
 
 impl Backend {
     /// The same backend, as the companion of a store. It forwards each request to the owner of its key, so no map of such
     /// backends can lose a write.
     pub(crate) fn forwarding(mut self) -> Self {
         self.metadata.insert(FORWARDING_LABEL.to_owned(), String::new());
+        self
+    }
+
+    /// The same backend, to which routers may multiplex their requests.
+    pub(crate) fn multiplexing(mut self) -> Self {
+        self.metadata.insert(MULTIPLEXING_LABEL.to_owned(), String::new());
         self
     }
 
@@ -105,6 +113,7 @@ impl Backend {
             peer: None,
             phase: if self.drain { Phase::Leaving } else { Phase::Active },
             health,
+            multiplexes: self.metadata.contains_key(MULTIPLEXING_LABEL),
         }
     }
 }

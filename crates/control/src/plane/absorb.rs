@@ -150,6 +150,10 @@ impl Plane {
                 self.mark_eligible_stale();
             }
             Ok(Change::Member) => self.mark_eligible_stale(),
+            Ok(Change::Multiplexing) => {
+                self.is_health_stale = true;
+                self.mark_eligible_stale();
+            }
             Ok(Change::Condition) => self.mark_eligible_stale(),
             Ok(Change::Server) => {}
             Ok(Change::Keys) => {

@@ -100,6 +100,7 @@ impl Plane {
                     .is_some_and(|it| it.data != record.server.address),
                 displaced_by: None,
                 store: self.announced_store(&record.server.id),
+                multiplexes: self.directory.multiplexes(record.server.id.as_str()),
             };
             let mut all: Vec<_> = self.directory.servers().map(server).collect();
             servers::settle_addresses(&mut all);

@@ -71,8 +71,8 @@ use crate::owners::PlacementRunner;
 use crate::ownership::{Claim, Wishes};
 use crate::readiness::{EarlierProcess, Gate};
 use crate::records::{
-    BOOTSTRAP_KEY, BootstrapRecord, Impairment, KEYRING_KEY, MemberKind, NodeRecord, PAUSE_KEY, REPLICAS_KEY,
-    Record, is_lasting,
+    BOOTSTRAP_KEY, BootstrapRecord, Impairment, KEYRING_KEY, MemberKind, MultiplexingRecord, NodeRecord,
+    PAUSE_KEY, REPLICAS_KEY, Record, is_lasting,
 };
 use crate::view::{
     BrokenPath, ClusterView, FatalReason, HELD_BACK_SHOWN_MAX, MemberStatus, OverriddenWeight, OwnershipView,
@@ -230,6 +230,11 @@ impl Plane {
         plane.restore(now, options.restored);
         if let Some(record) = &options.local {
             plane.publish_record(now, record.key(), record.encode()).map_err(PlaneError::OwnRecord)?;
+        }
+        if options.multiplexes {
+            let record = MultiplexingRecord { generation: plane.identity.generation };
+            let key = MultiplexingRecord::key(&plane.identity.id);
+            plane.publish_record(now, key, record.encode()).map_err(PlaneError::OwnRecord)?;
         }
         plane.publish_member_record(now).map_err(PlaneError::OwnRecord)?;
         plane.publish_initial_keys(now);

@@ -73,6 +73,8 @@ pub struct PlaneOptions {
     pub kind: MemberKind,
     /// The node record of this member, which the placement reads; `None` for routers.
     pub local: Option<NodeRecord>,
+    /// Whether this member's data listener speaks HTTP/2, so that routers may multiplex their requests.
+    pub multiplexes: bool,
     /// The address of this member's admin listener.
     pub admin: Option<SocketAddr>,
     /// This member's software version, for people.

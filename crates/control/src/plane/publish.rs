@@ -54,6 +54,7 @@ impl Plane {
                     peer: record.peer,
                     phase,
                     health: health.get(&record.id).copied().unwrap_or(Health::Unknown),
+                    multiplexes: self.directory.multiplexes(record.id.as_str()),
                 }
             })
             .collect();
@@ -99,13 +100,14 @@ impl Plane {
         self.publish_if_changed(map);
     }
 
-    /// Publishes a map with the present health of the nodes.
+    /// Publishes a map with the present health and protocols of the nodes.
     fn refresh_health(&mut self, now: Duration) {
         // Include the nodes of the directory that were removed from the map. Otherwise the start of their absence
         // would be lost, which matters if they are ordered back.
         let health =
             self.health.node_health(now, &self.gossip, self.directory.nodes().map(|record| &record.id));
         let map = self.map.with_health(|node| health.get(&node.id).copied().unwrap_or(node.health));
+        let map = map.with_multiplexing(|id| self.directory.multiplexes(id.as_str()));
         self.note_absences(now, &health);
         self.review_absences(now);
         self.health_refreshed(now);

@@ -6,6 +6,7 @@
 //! |---|---|---|---|
 //! | `node/<id>` | [`NodeRecord`]: address, zone, weight, store, phase | the placement | yes |
 //! | `member/<id>` | [`MemberRecord`]: kind, readiness, admin address, software version | people and readiness | no |
+//! | `multiplexing/<id>` | [`MultiplexingRecord`]: the data listener speaks HTTP/2 | routers | no |
 //! | `binding/<id>` | [`BindingRecord`]: the bootstrap list that a store accepted | the forming of a cluster | yes |
 //! | `bootstrap` | [`BootstrapRecord`]: determines the first claims | all members | yes |
 //! | `claim/<partition>` | [`Claim`](crate::ownership::Claim), its version is the epoch: see [`claim`] | the map | no |
@@ -37,6 +38,7 @@ mod condition;
 mod ended;
 mod formation;
 pub mod keyring;
+mod multiplexing;
 mod orders;
 mod server;
 mod start;
@@ -56,6 +58,7 @@ pub use formation::{
     BINDING_KEY_PREFIX, BOOTSTRAP_KEY, BOOTSTRAP_NODES_MAX, Binding, BindingRecord, BootstrapRecord, Founder,
 };
 pub use keyring::{KEPT_KEY_PREFIX, KEYRING_KEY, KeptKeys};
+pub use multiplexing::{MULTIPLEXING_KEY_PREFIX, MultiplexingRecord};
 pub use orders::{
     BY_TEXT_BYTES_MAX, ORDER_KEY_PREFIX, Order, OrderPhase, PAUSE_KEY, Pause, REPLICAS_KEY, ReplicaOrder,
 };

@@ -43,6 +43,7 @@ fn server(number: usize, text: &str) -> AnnouncedServer {
         has_moved: false,
         displaced_by: None,
         store: (!has("plain")).then(|| AnnouncedStore { record, report: StoreReport::default(), standing }),
+        multiplexes: false,
     }
 }
 

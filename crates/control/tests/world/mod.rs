@@ -68,6 +68,7 @@ pub(crate) fn node(n: u8) -> PlaneOptions {
         search: SearchRules::default(),
         debounce_min: ms(100),
         debounce_max: ms(250),
+        multiplexes: false,
     }
 }
 

@@ -95,6 +95,11 @@ const METRICS: &[Metric<Scrape>] = &[
         "Responses from nodes with a higher epoch than this process knew.",
         |scrape| scrape.counter(|cells| &cells.epochs_ahead),
     ),
+    Metric::counter(
+        "multiplexed_attempts_total",
+        "Attempts that shared a connection of HTTP/2 to a storage node or a companion.",
+        |scrape| scrape.counter(|cells| &cells.multiplexed_attempts),
+    ),
     Metric::counter("ejections_total", "Backends ejected as outliers, by reason.", |scrape| {
         scrape.reasons(|cells| &cells.ejections, &[EJECTED_FAILING])
     }),

@@ -151,6 +151,7 @@ pub(crate) struct WorkerCells {
     pub(crate) claim_hints: PerLabel<{ ClaimHint::COUNT }>,
     pub(crate) unknown_outcomes: PerLabel<{ UnknownOutcome::COUNT }>,
     pub(crate) epochs_ahead: Counter,
+    pub(crate) multiplexed_attempts: Counter,
     pub(crate) held_requests: Gauge,
     pub(crate) held_bytes: Gauge,
     pub(crate) body_memory: Gauge,
@@ -246,6 +247,7 @@ impl WorkerCells {
             claim_hints: Default::default(),
             unknown_outcomes: Default::default(),
             epochs_ahead: Counter::default(),
+            multiplexed_attempts: Counter::default(),
             held_requests: Gauge::default(),
             held_bytes: Gauge::default(),
             body_memory: Gauge::default(),
@@ -372,6 +374,12 @@ impl WorkerMetrics {
     /// Counts a response from a node that has a higher epoch than this router knows.
     pub fn epoch_ahead(&self) {
         self.cells.epochs_ahead.increment();
+    }
+
+    /// Counts an attempt on a shared connection to a storage node or a companion.
+    #[inline]
+    pub fn multiplexed_attempt(&self) {
+        self.cells.multiplexed_attempts.increment();
     }
 
     /// Counts a response that a layer has made itself.

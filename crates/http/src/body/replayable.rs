@@ -174,6 +174,13 @@ impl ReplayableBody {
         })
     }
 
+    /// The length of a body that can be sent again, whenever an attempt fails. `None` for any other body.
+    #[must_use]
+    #[inline]
+    pub fn repeatable_length(&self) -> Option<u64> {
+        (self.replayable() && !self.may_exceed_buffer()).then(|| self.length_min())
+    }
+
     /// Whether the body is not complete, and its length is unknown or above the limit for a retry.
     #[must_use]
     #[inline]

@@ -262,6 +262,12 @@ impl UpstreamBody {
         Self { unparsed_head: None, frame: None, stream: None, _outstanding: None }
     }
 
+    /// A body that has arrived with its head.
+    pub(super) fn whole(bytes: Bytes) -> Self {
+        let frame = (!bytes.is_empty()).then_some(bytes);
+        Self { unparsed_head: None, frame, stream: None, _outstanding: None }
+    }
+
     #[inline(always)]
     pub(super) fn of_http1(
         unparsed_head: Option<UnparsedHead>,

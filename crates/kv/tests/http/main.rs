@@ -47,6 +47,7 @@ fn map(addrs: &[SocketAddr], owner_of: impl Fn(u32) -> u16) -> Arc<Map> {
             peer: None,
             phase: Phase::Active,
             health: Health::Alive,
+            multiplexes: false,
         }
     };
     let rows: Vec<_> = (0..Q).map(|p| [NodeIndex(owner_of(p))]).collect();

@@ -158,6 +158,13 @@ impl UpstreamPools {
         pool
     }
 
+    /// A further pool for the node of `pool`, whose requests share their connections in this protocol.
+    #[must_use]
+    pub fn add_multiplexed(&self, pool: &NodePool, protocol: NodeProtocol) -> Rc<NodePool> {
+        let (counters, all_workers) = (Arc::clone(&pool.counters), Arc::clone(&pool.all_workers));
+        self.add(&pool.name, pool.addr, pool.tls.clone(), Some(protocol), counters, all_workers)
+    }
+
     /// Sets the arrival time of the newest request.
     #[inline]
     pub fn set_last_request(&self, now: Instant) {

@@ -191,6 +191,7 @@ impl Cluster {
             peer: Some(handle.peer_addr()),
             phase: Phase::Active,
             health: Health::Alive,
+            multiplexes: false,
         };
         slot.node = Some(node);
         let gossip = Arc::clone(&self.gossip);

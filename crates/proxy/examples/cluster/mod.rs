@@ -43,6 +43,7 @@ pub(crate) fn map(
             peer: None,
             phase: Phase::Active,
             health: Health::Alive,
+            multiplexes: false,
         })
     };
     let entries = (0..nodes).map(entry).collect::<Result<Vec<_>, _>>()?;

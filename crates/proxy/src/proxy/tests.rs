@@ -78,6 +78,7 @@ fn map(node: SocketAddr) -> Map {
         peer: None,
         phase: Phase::Active,
         health: Health::Alive,
+        multiplexes: false,
     };
     let claims = ClaimTable::derived(1, vec![[NodeIndex(0)].as_slice(); 16]);
     Map::new(settings.into(), vec![entry], claims.into())

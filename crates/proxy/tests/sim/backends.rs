@@ -11,7 +11,8 @@ use h2::RecvStream;
 use h2::server::SendResponse;
 use http::{HeaderMap, Response, StatusCode};
 use ringway_net::random;
-use ringway_net::sim::{self, Listener, Socket};
+use ringway_net::sim::{self, Listener};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Notify;
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::timeout_at;
@@ -95,12 +96,28 @@ impl Backend {
         loop {
             let socket = self.listener.accept().await;
             match self.world.plan.setup.backend_protocol {
+                Protocol::Http1 if self.world.plan.setup.multiplexes => {
+                    spawn_local(Rc::clone(&self).serve_either(Http1::new(socket)))
+                }
                 Protocol::Http1 => spawn_local(Rc::clone(&self).serve_http1(Http1::new(socket))),
                 Protocol::Http2 => spawn_local(Rc::clone(&self).serve_http2(socket)),
             };
             if self.suffers(FaultKind::Overload) {
                 sleep(OVERLOAD_PAUSE).await;
             }
+        }
+    }
+
+    async fn serve_either(self: Rc<Self>, mut connection: Http1) -> Result<()> {
+        let has_preface = tokio::select! {
+            biased;
+            () = self.closing.notified() => return Ok(()),
+            has_preface = connection.has_preface() => has_preface?,
+        };
+        if has_preface {
+            self.serve_http2(connection.into_stream()).await
+        } else {
+            self.serve_http1(connection).await
         }
     }
 
@@ -151,7 +168,7 @@ impl Backend {
         }
     }
 
-    async fn serve_http2(self: Rc<Self>, socket: Socket) -> Result<()> {
+    async fn serve_http2(self: Rc<Self>, socket: impl AsyncRead + AsyncWrite + Unpin) -> Result<()> {
         let mut connection = h2::server::Builder::new()
             .reset_stream_duration(RESET_STREAM_MEMORY)
             .max_pending_accept_reset_streams(usize::MAX)
@@ -185,9 +202,16 @@ impl Backend {
         let (status, mut fields) = self.handle(id, head.method.as_str(), &head.headers, &body).await?;
         let is_grpc = request.is_grpc(&self.world.plan.setup) && status.is_success();
         fields.extend(is_grpc.then(|| ("content-type", "application/grpc".into())));
+        let is_empty = status == StatusCode::NO_CONTENT;
+        if self.world.plan.setup.multiplexes && !is_empty && self.event_pause(id, status).is_none() {
+            fields.push(("content-length", request.bytes.to_string()));
+        }
         let mut response = Response::new(());
         (*response.status_mut(), *response.headers_mut()) = (status, wire::header_map(&fields));
-        let mut output = respond.send_response(response, false)?;
+        let mut output = respond.send_response(response, is_empty)?;
+        if is_empty {
+            return Ok(());
+        }
         if is_grpc && request.is_stream() {
             return echo(Duplex::Http2(output, input)).await;
         }

@@ -55,6 +55,8 @@ pub(crate) struct Setup {
     pub(crate) backends: usize,
     pub(crate) replicas: usize,
     pub(crate) backend_protocol: Protocol,
+    /// Backends of HTTP/1.1 also speak HTTP/2, and the map says so, as for storage nodes and companions.
+    pub(crate) multiplexes: bool,
     pub(crate) routing: Routing,
     /// A JSON body has the request's key, and the path names another one.
     pub(crate) has_keys_in_bodies: bool,
@@ -165,6 +167,7 @@ impl Default for Setup {
             backends: 2,
             replicas: 2,
             backend_protocol: Protocol::Http1,
+            multiplexes: false,
             routing: Routing::Key,
             has_keys_in_bodies: false,
             service_time: 0,

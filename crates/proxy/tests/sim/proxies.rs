@@ -351,6 +351,7 @@ fn map(setup: &Setup, listed: &[(BackendId, Listing)], owners: impl Fn(Key) -> V
             Listing::Stopped => Health::Left,
             _ => Health::Alive,
         },
+        multiplexes: setup.multiplexes,
     };
     let index = |owner| NodeIndex(listed.iter().position(|(backend, _)| *backend == owner).unwrap() as u16);
     let rows: Vec<Vec<_>> = (0..KEYS).map(|key| owners(key).into_iter().map(index).collect()).collect();

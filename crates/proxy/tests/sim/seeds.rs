@@ -48,13 +48,15 @@ const STEADY_READS: u64 = 8;
 /// More reads than a key needs to be hot.
 const HOT_READS: u64 = 10;
 
-/// Every third seed has storage nodes.
+/// Every third seed has storage nodes. The proxies multiplex their requests to half of these.
 pub(crate) fn plan(seed: u64) -> Plan {
     let mut dice = Dice(Rng::new(seed));
     if seed % 3 == 1 {
         return store::plan(seed, dice);
     }
-    let setup = setup(seed, &mut dice);
+    let mut setup = setup(seed, &mut dice);
+    // As companions do.
+    setup.multiplexes = seed.is_multiple_of(6) && setup.backend_protocol == Protocol::Http1;
     let mut planner = Planner {
         plan: Plan { setup, ..Plan::default() },
         now: 0,

@@ -8,7 +8,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use ringway_net::sim::Socket;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::plan::{KEYS, Plan, RequestId};
 use crate::proxies::KEY_NAMES;
@@ -88,6 +88,20 @@ pub(crate) struct Http1 {
 impl Http1 {
     pub(crate) fn new(socket: Socket) -> Self {
         Self { socket, input: BytesMut::new() }
+    }
+
+    /// Whether the connection begins with the preface of HTTP/2. No method of HTTP/1.1 begins with its first letters.
+    pub(crate) async fn has_preface(&mut self) -> Result<bool> {
+        while self.input.len() < 2 {
+            self.fill().await?;
+        }
+        Ok(self.input.starts_with(b"PR"))
+    }
+
+    /// The socket, with the bytes that were read already.
+    pub(crate) fn into_stream(self) -> impl AsyncRead + AsyncWrite + Unpin {
+        let (reader, writer) = tokio::io::split(self.socket);
+        tokio::io::join(tokio::io::AsyncReadExt::chain(std::io::Cursor::new(self.input), reader), writer)
     }
 
     pub(crate) async fn write_head(&mut self, first_line: &str, fields: &Fields) -> Result<()> {

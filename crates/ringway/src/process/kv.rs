@@ -228,6 +228,7 @@ fn membership(config: KvConfig, me: &Owner, data: &Node, identity: &Identity) ->
     };
     let mut options = MemberOptions::node(cluster, record, identity.generation());
     options.adopts_partitions = adopts_partitions;
+    options.multiplexes = true;
     options.gossip = gossip.config;
     options.keyring = gossip.keyring;
     options.keyring_file = gossip.keyring_file;

@@ -73,6 +73,7 @@ impl Pool {
             peer: None,
             phase: Phase::Active,
             health: if server.fails_checks { Health::Dead } else { Health::Alive },
+            multiplexes: false,
         };
         let (count, replicas) = (servers.len(), replicas.min(servers.len()));
         let row = |first| (first..first + replicas).map(|at| NodeIndex((at % count) as u16)).collect();

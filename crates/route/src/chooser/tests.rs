@@ -175,6 +175,7 @@ fn map(kind: PoolKind, healths: [Health; BACKENDS]) -> Map {
         peer: None,
         phase: Phase::Active,
         health,
+        multiplexes: false,
     };
     let claims = ClaimTable::derived(2, [&[NodeIndex(0), NodeIndex(1)][..]]);
     Map::new(Arc::new(settings), healths.into_iter().enumerate().map(entry).collect(), Arc::new(claims))

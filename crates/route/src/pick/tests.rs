@@ -21,6 +21,7 @@ fn map(ownership: Ownership, nodes: &[(Health, &str)]) -> Map {
         peer: None,
         phase: Phase::Active,
         health: *health,
+        multiplexes: false,
     });
     let row: Vec<_> = (0..nodes.len().min(7)).map(|i| NodeIndex(i as u16)).collect();
     let claims = ClaimTable::derived(row.len().max(1), [row.as_slice()]);

@@ -164,6 +164,7 @@ impl Group {
             search: SearchRules::default(),
             debounce_min: DEBOUNCE_MIN_DEFAULT,
             debounce_max: DEBOUNCE_MAX_DEFAULT,
+            multiplexes: false,
         };
         (self.members[at].plane, self.members[at].is_announced) = (Plane::new(options, self.now).ok(), false);
         if let Member { plane: Some(plane), server: Some(server), .. } = &mut self.members[at] {

@@ -152,6 +152,7 @@ fn random_map(rng: &mut Rng, settings: &Arc<ClusterSettings>) -> Map {
         peer: None,
         phase: Phase::Active,
         health: healths[rng.index(healths.len())],
+        multiplexes: false,
     };
     let entries = (0..BACKENDS).map(entry).collect();
     let map = Map::new(Arc::clone(settings), entries, Arc::new(random_owners(rng, settings.replicas.into())));

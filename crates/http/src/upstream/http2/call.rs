@@ -88,7 +88,10 @@ impl Http2Call {
         let Some(call) = call.take() else { return Poll::Pending };
         *response.version_mut() = Version::HTTP_2;
         *response.body_mut() = match body? {
-            Some(length) => UpstreamBody::of_http2(Http2Body { call, length }, false),
+            Some(length) => match call.take_whole_body(length) {
+                Some(whole) => UpstreamBody::whole(whole),
+                None => UpstreamBody::of_http2(Http2Body { call, length }, false),
+            },
             None => UpstreamBody::of_http2(Http2Body { call, length: Some(0) }, true),
         };
         Poll::Ready(Ok(response))
@@ -135,6 +138,14 @@ impl Http2Call {
             (*head.status_mut(), *head.headers_mut()) = (status, std::mem::take(&mut response.headers));
             Poll::Ready(Ok(response.has_body.then(|| response.length())))
         })
+    }
+
+    /// The response's body of this announced length, if the stream has nothing more to do.
+    fn take_whole_body(&self, length: Option<u64>) -> Option<Bytes> {
+        if length.is_none() || !self.is_request_sent() {
+            return None;
+        }
+        self.stream.with(|session, id| session.take_whole_body(id))
     }
 
     /// Sends as much of the request as the client has sent and the backend takes.

@@ -29,7 +29,7 @@ use crate::http1::buffers::PooledBuffer;
 use crate::http2::frame::Http2ErrorCode;
 use crate::http2::input::ConnectionFault;
 use crate::tls::is_refusal_of_client;
-use crate::upstream::{ConnectionLease, NodePool};
+use crate::upstream::{ConnectionLease, LOSS_DELAY, NodePool};
 
 /// Longest time for the GOAWAY of an unused connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,6 +51,9 @@ pub(super) struct Connection {
     silence: RefCell<Silence>,
     has_written: Notify,
     has_called: Notify,
+    has_cancelled: Notify,
+    /// [`StreamLease::forbid_late_delivery`](super::StreamLease::forbid_late_delivery).
+    pub(super) forbids_late_delivery: Cell<bool>,
     all_workers: Arc<AllWorkers>,
     /// The socket has not taken all output, so new streams take another connection.
     is_congested: Cell<bool>,
@@ -80,6 +83,8 @@ pub(super) async fn open(mut lease: ConnectionLease, node: &NodePool) -> Result<
         silence: RefCell::default(),
         has_written: Notify::new(),
         has_called: Notify::new(),
+        has_cancelled: Notify::new(),
+        forbids_late_delivery: Cell::default(),
         all_workers: Arc::clone(node.all_workers()),
         is_congested: Cell::default(),
         is_loss_reported: Cell::default(),
@@ -121,6 +126,7 @@ impl Driver {
             biased;
             end = poll_fn(|cx| self.poll_end(cx)) => end,
             () = connection.wait_until_dead() => End::Socket(io::ErrorKind::TimedOut.into()),
+            () = connection.wait_until_cancellation_is_stuck() => End::Socket(io::ErrorKind::TimedOut.into()),
             never = connection.report_silences() => match never {},
             () = connection.wait_until_idle(idle_timeout) => End::Unused,
         };
@@ -221,6 +227,21 @@ impl Connection {
             match next_check {
                 Some(time) => sleep_until(time).await,
                 None => self.has_written.notified().await,
+            }
+        }
+    }
+
+    /// Ready when the backend does not confirm in time that it has read a cancelled request.
+    async fn wait_until_cancellation_is_stuck(&self) {
+        loop {
+            self.has_cancelled.notified().await;
+            let position = self.session.borrow().abandoned;
+            if !self.silence.borrow_mut().doubt(Instant::now()) {
+                self.change(ClientSession::put_probe);
+                sleep(LOSS_DELAY).await;
+            }
+            if self.session.borrow().confirmed < position {
+                return;
             }
         }
     }
@@ -361,6 +382,9 @@ impl Drop for StreamHandle {
         let connection = &*self.connection;
         let had_room = connection.has_room();
         self.with(ClientSession::close);
+        if connection.forbids_late_delivery.get() && connection.session.borrow().has_abandoned_unread() {
+            connection.has_cancelled.notify_one();
+        }
         if (!had_room && connection.has_room()) || connection.silence.borrow().unanswered_since.is_some() {
             connection.room_freed.notify_waiters();
         }

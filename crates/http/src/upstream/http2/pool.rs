@@ -25,6 +25,23 @@ impl StreamLease {
         Self::on_live_connection(node).filter(|lease| !must_wait && !lease.0.needs_proof())
     }
 
+    /// [`Self::pooled`] for a request that has another way to the backend. If no connection has room, one is opened for
+    /// later requests.
+    #[must_use]
+    pub fn without_wait(node: &Rc<NodePool>) -> Option<Self> {
+        let lease = Self::on_live_connection(node);
+        if lease.is_none() {
+            node.dial_ahead();
+        }
+        lease.filter(|lease| !lease.0.needs_proof())
+    }
+
+    /// Makes the connection end in a reset if a cancelled request may be stuck in it. TCP could otherwise deliver that
+    /// request after a later one on another connection. Every request of the connection must be repeatable.
+    pub fn forbid_late_delivery(&self) {
+        self.0.forbids_late_delivery.set(true);
+    }
+
     /// Waits for a new connection, for the end of a stream, or for a byte on a silent connection.
     ///
     /// # Errors

@@ -154,6 +154,12 @@ impl IncomingResponse {
         std::mem::replace(&mut self.data, next)
     }
 
+    /// The whole body, if it has arrived in one piece and without trailers.
+    pub(super) fn take_whole(&mut self) -> Option<Bytes> {
+        let is_whole = self.is_complete && self.trailers.is_none() && self.backlog.is_empty();
+        is_whole.then(|| std::mem::take(&mut self.data))
+    }
+
     /// Checks the body against its announced length.
     fn advance(&mut self, bytes: usize, ends_stream: bool) -> Result<(), Http2ErrorCode> {
         if let Some(missing) = &mut self.missing {

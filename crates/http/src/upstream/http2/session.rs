@@ -70,9 +70,9 @@ pub(super) struct ClientSession {
     pub(super) is_retired: bool,
     /// Number of bytes that the socket has taken, and of those that the backend is known to have read.
     written: u64,
-    confirmed: u64,
+    pub(super) confirmed: u64,
     /// The position of the last request that was cancelled before its response.
-    abandoned: u64,
+    pub(super) abandoned: u64,
     /// The position in the output of the SETTINGS that the backend has not acknowledged yet.
     probe: Option<u64>,
 }
@@ -210,6 +210,11 @@ impl ClientSession {
         }
         register_waker(&mut stream.task, cx);
         stream.error.map_or(Poll::Pending, |error| Poll::Ready(Err(error)))
+    }
+
+    /// [`IncomingResponse::take_whole`].
+    pub(super) fn take_whole_body(&mut self, id: u32) -> Option<Bytes> {
+        owned(&mut self.streams, id).response.take_whole()
     }
 
     /// Forgets a stream, and cancels it if it is still open.

@@ -30,6 +30,11 @@ impl NodePool {
         matches!(timeout(self.limits.connect_timeout, open).await, Ok(Ok(_)))
     }
 
+    /// Opens a connection for later requests, unless a dial is open already.
+    pub fn dial_ahead(self: &Rc<Self>) {
+        self.start_dials(1);
+    }
+
     /// Starts the dials for this many `wanted` connections, or the redial of a backend that is down.
     pub(super) fn start_dials(self: &Rc<Self>, wanted: usize) {
         let room = self.limits.connections_per_node_max.saturating_sub(self.connections.get());

@@ -203,6 +203,7 @@ pub(super) fn map(ownership: Ownership, epoch: u64, nodes: &[(SocketAddr, Health
         peer: None,
         phase: Phase::Active,
         health: *health,
+        multiplexes: false,
     });
     let row: Vec<_> = (0..nodes.len()).map(|i| NodeIndex(i as u16)).collect();
     let claims = ClaimTable::derived(row.len().max(1), [row.as_slice()]);

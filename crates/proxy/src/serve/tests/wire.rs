@@ -82,7 +82,8 @@ impl Side {
         let attempt = AttemptState {
             is_through_replica: false,
             admitted: None,
-            connections: &self.connections,
+            dispatcher: &self.core.dispatcher,
+            lane: None,
             node: &self.node,
             request_body: &request_body,
             claimed: false,
@@ -659,7 +660,8 @@ fn request_counts_as_sent_after_its_first_byte() {
         let attempt = AttemptState {
             is_through_replica: false,
             admitted: None,
-            connections: &side.connections,
+            dispatcher: &side.core.dispatcher,
+            lane: None,
             node: &side.node,
             request_body: &transfer,
             claimed: false,

@@ -47,6 +47,7 @@ impl Checker<'_> {
         let tunnels = Vec::from_iter(websockets.flat_map(|it| &it.sends).map(|send| send.link.port));
         // A room that is away from its owner probes that owner outside the pool.
         let probes = usize::from(history.plan.requests.iter().any(Request::is_stream));
+        let lanes = if self.setup.multiplexes { 2 } else { 0 };
         let mut open: Vec<&SocketLife> = Vec::new();
         for socket @ &SocketLife { link, dialed, connected, dropped } in history.sockets.values() {
             if dropped == NEVER {
@@ -69,7 +70,7 @@ impl Checker<'_> {
             let dials = siblings()
                 .filter(|it| it.connected.min(it.dropped).min(it.dialed + LOSS_DELAY) > dialed)
                 .count();
-            if dials > pools * (DIALS_MAX.min(self.setup.connections_max) + probes) {
+            if dials > pools * (DIALS_MAX.min(self.setup.connections_max) + probes + lanes) {
                 self.violate(Bounds, dialed, format!("the socket from {link:?} makes {dials} dials"));
             }
             let connections = siblings()

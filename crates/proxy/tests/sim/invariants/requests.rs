@@ -112,7 +112,9 @@ impl Checker<'_> {
                 Event::Retransmitted { id, link } => {
                     let (record, dropped) = (&history.records[id], history.sockets[&link.port].dropped);
                     if record.request.is_write() && *at > record.responded.min(dropped) {
-                        let is_shared = self.setup.backend_protocol == Protocol::Http2 && *at <= dropped;
+                        let is_before_reset = self.setup.multiplexes && *at <= record.responded + LOSS_DELAY;
+                        let is_http2 = self.setup.backend_protocol == Protocol::Http2;
+                        let is_shared = (is_http2 || is_before_reset) && *at <= dropped;
                         let text = format!("is retransmitted at {at}, after it was given up");
                         self.blame(NoLateSend, record, &text, &[(SharedConnection, is_shared)]);
                     }

@@ -1,9 +1,11 @@
 //! The way to storage nodes: takeovers, holds and detours. Node 0 is the first primary of key 0.
 
+use std::collections::BTreeSet;
+
 use super::*;
 use crate::faults::FaultKind::{CutFromPeers, CutInput, CutOutput};
 use crate::faults::Takeover;
-use crate::plan::{BackendId, STORE_HOLD_TIME};
+use crate::plan::{BackendId, Conduct, STORE_HOLD_TIME};
 
 /// A silent primary causes a detour within this time.
 const DETOUR_TIME: Range<Millis> = 3_000..3_100;
@@ -83,6 +85,50 @@ fn held_request_goes_through_each_replica_and_gets_503_only_if_it_was_not_taken(
         history.expect(0.., |it| it.time() >= STORE_HOLD_TIME);
         history.expect(0.., |it| status == 504 || (it.way().contains(&1) && it.way().contains(&2)));
     }
+}
+
+#[test]
+fn concurrent_requests_share_one_connection_for_reads_and_one_for_writes() {
+    let burst = |plan: Plan, at| (0..20).fold(plan, |plan, _| plan.with(slow(at, Get)).with(slow(at, Put)));
+    let history = burst(burst(multiplexed(), 100), 200).run();
+    history.expect(0.., Record::has_succeeded);
+    let ports = |is_write| {
+        let others = history.records.iter().filter(|it| it.began == 200).skip(1);
+        BTreeSet::from_iter(
+            others.filter(|it| it.request.is_write() == is_write).map(|it| it.sends[0].link.port),
+        )
+    };
+    assert_eq!((ports(false).len(), ports(true).len()), (1, 1));
+    assert_ne!(ports(false), ports(true));
+    assert!(history.metrics["ringway_multiplexed_attempts_total"] >= 39.0);
+}
+
+#[test]
+fn multiplexed_write_of_a_client_that_has_left_is_not_delivered_after_an_outage() {
+    let left = Request { conduct: Conduct::ResetsAfter(20), ..Request::new(110, Put) };
+    let plan = multiplexed().with(Request { work: 500, ..Request::new(100, Get) }).with(left);
+    let history = plan.fault(CutInput, 105..1_000).request(9_000, Get).run();
+    let write = history.records.iter().find(|it| it.began == 110).unwrap();
+    assert_eq!(history.metrics["ringway_multiplexed_attempts_total"], 1.0);
+    assert!(!write.sends.is_empty() && write.applied.is_empty(), "{write:?}");
+}
+
+#[test]
+fn multiplexed_requests_survive_the_restart_of_their_node() {
+    let burst = (0..10).fold(multiplexed(), |plan, _| plan.with(slow(100, Get)).with(slow(100, Put)));
+    let history = burst.fault(Restart, 110..300).run();
+    assert!(history.metrics["ringway_multiplexed_attempts_total"] >= 19.0);
+    history.expect(0.., |it| it.has_succeeded() && it.applied.len() <= 1);
+}
+
+/// The first requests open both lanes to node 0.
+fn multiplexed() -> Plan {
+    let plan = plan(Setup { multiplexes: true, ..Setup::store() });
+    plan.with(slow(0, Get)).with(slow(1, Get)).with(slow(1, Put))
+}
+
+fn slow(at: Millis, operation: Operation) -> Request {
+    Request { work: 20, ..Request::new(at, operation) }
 }
 
 fn store() -> Plan {

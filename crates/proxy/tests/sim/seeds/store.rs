@@ -29,6 +29,7 @@ pub(super) fn plan(seed: u64, mut dice: Dice) -> Plan {
         total_timeout,
         head_timeout: total_timeout / dice.pick([1, 1, 1, 2]),
         held_requests_max: dice.pick([4, 10_000, 10_000, 10_000]),
+        multiplexes: seed.is_multiple_of(2),
         ..Setup::store()
     };
     let mut planner = StorePlanner {
@@ -154,6 +155,12 @@ impl StorePlanner {
     fn add_requests(&mut self, mut at: Millis) {
         for _ in 0..self.dice.pick([1, 1, 2, 4]) {
             let request = self.request(at);
+            // A request that is alone at its node is not multiplexed.
+            if self.plan.setup.multiplexes {
+                let Request { worker, key, .. } = request;
+                let other = Request::new(at, self.dice.pick([Operation::Get, Operation::Put]));
+                self.plan.requests.push(Request { worker, key, work: 20, ..other });
+            }
             self.plan.requests.push(request);
             at += self.dice.time([0, 20, 500]);
         }

@@ -113,9 +113,11 @@ pub(crate) fn run(args: AnnounceArgs, pool: Option<ClusterName>) -> Result<ExitC
         let dir = StateDir::claim(&args.dir, &args.name).map_err(Failure::bad_input)?;
         dir.check_refusal()?;
         let ready_file = args.ready_file.as_deref().map(ReadyFile::claim).transpose()?;
-        let (options, server) = setup::member_options(&args, pool, &dir).await.map_err(Failure::bad_input)?;
+        let (mut options, server) =
+            setup::member_options(&args, pool, &dir).await.map_err(Failure::bad_input)?;
         let store_options =
             store::options(&args, &server, options.gossip_listen).map_err(Failure::bad_input)?;
+        options.multiplexes = store_options.as_ref().is_some_and(CompanionOptions::multiplexes);
         let member = Member::start(options).await.context("--listen and --dir")?;
         let mut companion = Companion {
             args: &args,
