@@ -1,6 +1,6 @@
 """`cargo xtask long store-speed [PART...]`: the figures of benches/store-moves.md.
 
-PART is small, large, latency, hop or scale. A missed target is printed, and does not fail the run.
+PART is small, large, latency, hop, path or scale. A missed target is printed, and does not fail the run.
 """
 
 import os
@@ -13,7 +13,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from common import Example, Failure, expect, free_address, say
 from pool import Load, Pool, processes, stop
@@ -46,10 +46,18 @@ http {{
   client_body_temp_path body; proxy_temp_path proxy; fastcgi_temp_path unused; uwsgi_temp_path unused;
   scgi_temp_path unused;
   proxy_http_version 1.1; proxy_set_header Connection ""; keepalive_requests 1000000;
-  upstream store {{ server {store}; keepalive 64; keepalive_requests 1000000; }}
+  upstream store {{ {servers} keepalive 64; keepalive_requests 1000000; }}
   server {{ listen {address} reuseport; location / {{ proxy_pass http://store; }} }}
 }}
 """
+
+
+class Front(NamedTuple):
+    """The processes between the clients and the stores."""
+
+    name: str
+    url: str
+    ids: list[int]
 
 
 class Pair:
@@ -193,32 +201,50 @@ def hop() -> None:
         store.wait_until_ready()
         pool = Pool(example, [store], 1, [])
         stop(example, "proxy-1", signal.SIGKILL)
-        address = free_address()
-        workers = [f"hop-{number}" for number in range(min(len(os.sched_getaffinity(0)), COMPANION_WORKERS_MAX))]
-        for name in workers:
-            (example.directory / name).mkdir()
-            start_nginx(example, name, example.directory / name, NGINX_HOP.format(store=store.address, address=address))
-        example.wait_until("nginx listens", lambda: listens(address))
-        hops = {
-            "companion": (pool.addresses[store.name], [pool.companion_id(store.name)]),
-            "nginx": (address, [example.processes[name].pid for name in workers]),
-        }
-        keys = ["--keys", "1000", "--value-bytes", str(SMALL_BYTES), "--connections", "32", "--duration", "1s"]
-        without_errors(Load(example, [f"http://{hops['companion'][0]}/load/{{key}}"], *keys, "--preload").result())
-        for method, (rate, read_ratio) in HOP_LOADS.items():
-            options = [*keys, "--rate", rate, "--read-ratio", read_ratio]
-            costs: dict[str, list[float]] = {name: [] for name in hops}
-            for _ in range(HOP_ROUNDS):
-                for name in random.sample(list(hops), len(hops)):
-                    target, ids = hops[name]
-                    before = sum(map(cpu_nanoseconds, ids))
-                    load = Load(example, [f"http://{target}/load/{{key}}"], *options)
-                    requests = without_errors(load.result())["requests"]
-                    costs[name].append((sum(map(cpu_nanoseconds, ids)) - before) / requests / 1000)
-            for name, rounds in costs.items():
-                say(f"| {method}, {name} | {spread(rounds, 1)} µs |")
-            ratio = paired_ratio(costs["companion"], costs["nginx"])
-            judge(f"a {method} costs the companion {ratio:.2f} times nginx's CPU time; the target is 1", ratio <= 1)
+        ours = Front("the companion", f"http://{pool.addresses[store.name]}", [pool.companion_id(store.name)])
+        compare_fronts(example, ours, start_nginx_front(example, f"server {store.address};"))
+
+
+def path() -> None:
+    with processes("path") as example:
+        stores: list[Store] = [Nginx(example, f"blob-{number}") for number in [1, 2, 3]]
+        for store in stores:
+            store.wait_until_ready()
+        pool = Pool(example, stores, 1, [])
+        ids = [example.processes["proxy-1"].pid, *map(pool.companion_id, pool.stores)]
+        servers = "hash $uri consistent; " + " ".join(f"server {store.address};" for store in stores)
+        ours = Front("a proxy with companions", pool.urls[0], ids)
+        compare_fronts(example, ours, start_nginx_front(example, servers))
+
+
+def start_nginx_front(example: Example, servers: str) -> Front:
+    address = free_address()
+    workers = [f"hop-{number}" for number in range(min(len(os.sched_getaffinity(0)), COMPANION_WORKERS_MAX))]
+    for name in workers:
+        (example.directory / name).mkdir()
+        start_nginx(example, name, example.directory / name, NGINX_HOP.format(servers=servers, address=address))
+    example.wait_until("nginx listens", lambda: listens(address))
+    return Front("nginx", f"http://{address}", [example.processes[name].pid for name in workers])
+
+
+def compare_fronts(example: Example, ours: Front, nginx: Front) -> None:
+    keys = ["--keys", "1000", "--value-bytes", str(SMALL_BYTES), "--connections", "32", "--duration", "1s"]
+    fronts = [ours, nginx]
+    for front in fronts:
+        without_errors(Load(example, [f"{front.url}/load/{{key}}"], *keys, "--preload").result())
+    for method, (rate, read_ratio) in HOP_LOADS.items():
+        options = [*keys, "--rate", rate, "--read-ratio", read_ratio]
+        costs: dict[str, list[float]] = {front.name: [] for front in fronts}
+        for _ in range(HOP_ROUNDS):
+            for front in random.sample(fronts, len(fronts)):
+                before = sum(map(cpu_nanoseconds, front.ids))
+                load = Load(example, [f"{front.url}/load/{{key}}"], *options)
+                requests = without_errors(load.result())["requests"]
+                costs[front.name].append((sum(map(cpu_nanoseconds, front.ids)) - before) / requests / 1000)
+        for name, rounds in costs.items():
+            say(f"| {method}, {name} | {spread(rounds, 1)} µs |")
+        ratio = paired_ratio(costs[ours.name], costs[nginx.name])
+        judge(f"a {method} costs {ours.name} {ratio:.2f} times nginx's CPU time; the target is 1", ratio <= 1)
 
 
 def scale() -> None:
@@ -271,7 +297,7 @@ def judge(text: str, is_met: bool) -> None:
 
 
 def main(words: list[str]) -> None:
-    parts: dict[str, Callable[[], None]] = {part.__name__: part for part in [small, large, latency, hop, scale]}
+    parts: dict[str, Callable[[], None]] = {part.__name__: part for part in [small, large, latency, hop, path, scale]}
     if not set(words) <= set(parts):
         sys.exit(__doc__)
     for name in words or parts:
