@@ -8,7 +8,7 @@ use std::future::poll_fn;
 use http::{Response, Version};
 use ringway_dispatch::{AttemptFailure, AttemptTarget};
 use ringway_http::tls::HTTP2;
-use ringway_http::upstream::{Http2Call, StreamError, StreamLease, UpstreamBody, UpstreamResponseError};
+use ringway_http::upstream::{Http2Call, StreamError, StreamLease, UpstreamBody};
 use ringway_route::Reason;
 use ringway_route::multiplexing::{Lane, LaneFacts};
 
@@ -72,7 +72,7 @@ pub(crate) async fn forward_multiplexed(
     Ok(response)
 }
 
-/// A broken stream counts like an old connection of HTTP/1.1. The next copy takes a new one, and finds the cause.
+/// A lost connection counts like an old one of HTTP/1.1. The next copy takes a new one, and finds the cause.
 #[cold]
 fn no_response(attempt: &AttemptState<'_>, error: StreamError) -> AttemptFailure {
     attempt.sent.set(error != StreamError::Unprocessed);
@@ -86,9 +86,7 @@ fn no_response(attempt: &AttemptState<'_>, error: StreamError) -> AttemptFailure
             }
             AttemptFailure::ConnectionFault(Reason::UpstreamReset)
         }
-        StreamError::Unprocessed | StreamError::Reset(_) => {
-            attempt.response_fault.set(Some(UpstreamResponseError::Stream(error)));
-            AttemptFailure::ConnectionFault(Reason::UpstreamProtocol)
-        }
+        StreamError::Unprocessed => AttemptFailure::ConnectionFault(Reason::UpstreamReset),
+        StreamError::Reset(_) => AttemptFailure::Lost(Reason::UpstreamReset),
     }
 }

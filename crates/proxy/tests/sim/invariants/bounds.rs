@@ -23,7 +23,7 @@ impl Checker<'_> {
     pub(super) fn check_retries(&mut self, record: &Record) {
         let (history, setup) = (self.history, self.setup);
         let is_closing = |kind| matches!(kind, FaultKind::CloseIdle | FaultKind::Restart);
-        let may_be_unprocessed = setup.backend_protocol == Protocol::Http2
+        let may_be_unprocessed = (setup.backend_protocol == Protocol::Http2 || setup.multiplexes)
             && history.faults_between(record.began, record.ended).any(|fault| is_closing(fault.kind));
         let pools = 1 + usize::from(setup.has_backup) + history.holds_of(record).count();
         let mut sends_max =
