@@ -97,7 +97,7 @@ const METRICS: &[Metric<Scrape>] = &[
     ),
     Metric::counter(
         "multiplexed_attempts_total",
-        "Attempts that shared a connection of HTTP/2 to a storage node or a companion.",
+        "Attempts that shared a connection to a storage node or a companion.",
         |scrape| scrape.counter(|cells| &cells.multiplexed_attempts),
     ),
     Metric::counter("ejections_total", "Backends ejected as outliers, by reason.", |scrape| {
