@@ -19,18 +19,18 @@ use crate::{builds, debian_unstable, peers, run};
 const FOLDER: &str = "store-costs";
 /// Neither fits into the cache of a node.
 const DATA_SETS: [DataSet; 2] = [
-    DataSet { name: "1KiB", keys: 100_000, bytes: 1_024 },
-    DataSet { name: "100kB", keys: 2_000, bytes: 100_000 },
+    DataSet { name: "1KiB", keys: 100_000, bytes: 1_024, write_seconds: 12 },
+    DataSet { name: "100kB", keys: 2_000, bytes: 100_000, write_seconds: 2 },
 ];
 /// The responses of the row `h1-128` of `cargo xtask peers`.
-const ROUTED: DataSet = DataSet { name: "128B", keys: 10_000, bytes: 128 };
+const ROUTED: DataSet = DataSet { name: "128B", keys: 10_000, bytes: 128, write_seconds: 12 };
 const KINDS: [&str; 3] = ["reads", "writes", "routing"];
 const CLIENTS: [&str; 3] = ["64", "8", "1"];
 const PATHS: [&str; 3] = ["proxy", "entry", "library"];
 /// The fewest rounds whose range is an interval of 95 %.
 const ROUNDS: usize = 6;
-/// The time of one turn. etcd keeps every version, so long turns with large values would fill its disk.
-const SECONDS: u32 = 1;
+/// The time of one turn of reads.
+const READ_SECONDS: u32 = 1;
 
 #[derive(Clone, Copy)]
 struct DataSet {
@@ -38,6 +38,16 @@ struct DataSet {
     keys: u64,
     /// Of each value.
     bytes: u64,
+    /// The time of one turn of writes, which spans a flush of each node. etcd keeps every version, so long turns with
+    /// large values would fill its disk.
+    write_seconds: u32,
+}
+
+/// How many requests the clients send.
+#[derive(Clone, Copy)]
+enum Extent {
+    EachKeyOnce,
+    Seconds(u32),
 }
 
 /// The requests of a row.
@@ -186,7 +196,7 @@ fn compare(contenders: &mut [Contender<'_>], load: Load) -> Result<()> {
     let mut shuffler = Shuffler::new();
     for contender in contenders.iter_mut() {
         // Opens connections, and does the work that the last row has left.
-        contender.measure(load, &mut Costs::default())?;
+        contender.send(load, Extent::Seconds(READ_SECONDS))?;
     }
     for _ in 0..ROUNDS {
         shuffler.shuffle(&mut order);
@@ -224,27 +234,37 @@ impl<'a> Contender<'a> {
     /// Writes every key once.
     fn fill(&mut self, data: DataSet) -> Result<()> {
         let load = Load { kind: "writes", data, clients: CLIENTS[0] };
-        self.send(load, &format!("--count {}", data.keys)).map(drop)
+        self.send(load, Extent::EachKeyOnce).map(drop)
     }
 
     /// Adds one round to `costs`.
     fn measure(&mut self, load: Load, costs: &mut Costs) -> Result<()> {
+        let mut seconds = READ_SECONDS;
+        if load.kind == "writes" {
+            seconds = load.data.write_seconds;
+            // The flush that these writes leave counts in place of the one that the turn leaves.
+            self.send(load, Extent::Seconds(seconds / 2))?;
+        }
         let cpu_before = servers::cpu_seconds(self.counted)?;
         let bytes_before = servers::written_bytes(self.counted)?;
-        let requests = self.send(load, &format!("--seconds {SECONDS}"))? as f64;
+        let requests = self.send(load, Extent::Seconds(seconds))? as f64;
         let bytes = servers::written_bytes(self.counted)? - bytes_before;
-        costs.per_second.push(requests / f64::from(SECONDS));
+        costs.per_second.push(requests / f64::from(seconds));
         costs.cpu_micros.push((servers::cpu_seconds(self.counted)? - cpu_before) / requests * 1e6);
         costs.kilobytes.push(bytes / requests / MEMBERS as f64 / 1e3);
         Ok(())
     }
 
-    /// Returns the number of requests. `extent` is the option of `bench-peer` that ends them.
-    fn send(&mut self, load: Load, extent: &str) -> Result<u64> {
+    /// Returns the number of requests.
+    fn send(&mut self, load: Load, extent: Extent) -> Result<u64> {
         let Load { kind, data: DataSet { keys, bytes, .. }, clients } = load;
         let first = self.next;
         let (program, core, arguments) = match &self.client {
             Client::Network { program, store, target, core } => {
+                let extent = match extent {
+                    Extent::EachKeyOnce => format!("--count {keys}"),
+                    Extent::Seconds(seconds) => format!("--seconds {seconds}"),
+                };
                 let server = format!("--store {store} --target {target} --connections {clients}");
                 (
                     *program,
@@ -253,8 +273,9 @@ impl<'a> Contender<'a> {
                 )
             }
             Client::Library(program) => {
+                let Extent::Seconds(seconds) = extent else { bail!("the library fills no store") };
                 let seed = format!("{}:{GOSSIP}", host(0));
-                (&**program, None, format!("{kind} {seed} {clients} {keys} {bytes} {first} {SECONDS}"))
+                (&**program, None, format!("{kind} {seed} {clients} {keys} {bytes} {first} {seconds}"))
             }
         };
         let program = program.to_string_lossy();
