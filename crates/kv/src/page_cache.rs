@@ -78,7 +78,8 @@ mod tests {
 
     #[test]
     fn waits_for_the_disk_keep_lookups_off_the_workers_for_ten_times_as_long() {
-        let (waits, ms) = (DiskWaits::new(), Duration::from_millis);
+        let waits = DiskWaits::new();
+        let ms = Duration::from_millis;
         assert!(waits.are_rare_at(ms(0)));
         waits.record_wait(ms(100), ms(102));
         waits.record_wait(ms(101), ms(104));
@@ -91,7 +92,8 @@ mod tests {
 
     #[test]
     fn read_beyond_the_page_cache_counts_as_a_wait_and_keeps_its_error() {
-        let (waits, file) = (DiskWaits::new(), tempfile::tempfile().unwrap());
+        let waits = DiskWaits::new();
+        let file = tempfile::tempfile().unwrap();
         file.write_all_at(b"abc", 0).unwrap();
         let mut read = [0; 2];
         waits.read_exact_at(&file, &mut read, 1).unwrap();

@@ -38,7 +38,8 @@ pub(crate) async fn forward_http2(
 
 /// A call may have no time limit, so that of the pool ends its wait.
 async fn wait_for_lease(attempt: &AttemptState<'_>) -> Result<StreamLease, AttemptFailure> {
-    let (connections, pool) = (&attempt.dispatcher.connections, &attempt.node.pool);
+    let connections = &attempt.dispatcher.connections;
+    let pool = &attempt.node.pool;
     let time =
         if attempt.deadline.is_none() || pool.is_full() { attempt.pool.limits.total } else { UNLIMITED };
     let (fallback, _) = (attempt.wait_terms)();

@@ -22,7 +22,8 @@ const UNLIMITED_CONNECTIONS: usize = 1_024;
 /// The lane of an attempt that is about to begin. `None`: it takes HTTP/1.1.
 #[inline]
 pub(crate) fn choose_lane(exchange: &Exchange<'_>, target: &AttemptTarget) -> Option<Lane> {
-    let (node, request) = (&target.node, &exchange.routed);
+    let node = &target.node;
+    let request = &exchange.routed;
     if !node.lanes.are_offered() {
         return None;
     }

@@ -2,7 +2,7 @@
 //!
 //! Requests that share a connection also share their system calls. The others keep a connection of HTTP/1.1 to themselves.
 //!
-//! *Invariant.* A multiplexed request can be sent again, so a lost connection fails none of them by itself.
+//! *Invariant.* A multiplexed request can be sent again, so a lost connection fails none that has no response yet.
 
 /// Above this size, a body costs less on a connection of its own, where it also delays no other request.
 pub const SMALL_BODY_BYTES: u64 = 32 << 10;

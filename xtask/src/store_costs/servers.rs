@@ -100,7 +100,8 @@ pub(super) fn start_nginx(dir: &Path, bench_peer: &Path) -> Result<Servers> {
 /// Keeps all threads of these processes on one core.
 pub(super) fn pin(processes: &[LoggedProcess], core: usize) -> Result<()> {
     for process in processes {
-        let (core, id) = (core.to_string(), process.id().to_string());
+        let core = core.to_string();
+        let id = process.id().to_string();
         run::capture("taskset", &["--all-tasks", "--cpu-list", "--pid", &core, &id])?;
     }
     Ok(())

@@ -161,7 +161,8 @@ impl UpstreamPools {
     /// A further pool for the node of `pool`, whose requests share their connections in this protocol.
     #[must_use]
     pub fn add_multiplexed(&self, pool: &NodePool, protocol: NodeProtocol) -> Rc<NodePool> {
-        let (counters, all_workers) = (Arc::clone(&pool.counters), Arc::clone(&pool.all_workers));
+        let counters = Arc::clone(&pool.counters);
+        let all_workers = Arc::clone(&pool.all_workers);
         self.add(&pool.name, pool.addr, pool.tls.clone(), Some(protocol), counters, all_workers)
     }
 
