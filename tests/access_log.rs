@@ -115,8 +115,10 @@ fn full_disk_drops_access_log_lines_and_fails_no_request() {
     eventually("all are dropped", || (counted(&proxy, "dropped_total") == 20).then_some(()));
     assert_eq!(counted(&proxy, "lines_total"), 0);
     assert!(counted(&proxy, "write_errors_total") >= 4);
-    let log = proxy.process.log_with("the access log cannot be written");
-    assert_eq!(log.matches("the access log cannot be written").count(), 1, "once a minute: {log}");
+    // The finding about the log begins with the same words, and is logged at a time of its own.
+    let writers_error = "the access log cannot be written: lines are dropped";
+    let log = proxy.process.log_with(writers_error);
+    assert_eq!(log.matches(writers_error).count(), 1, "once a minute: {log}");
 }
 
 #[test]
