@@ -14,8 +14,9 @@ const SEEDS_WITH_MOVES: u64 = 200;
 const SEEDS_WITH_READERS: u64 = 80;
 /// Mutants that fail in only one of some hundred schedules, each with such a seed. If a change of the schedules makes one
 /// pass, find another seed by a run with more of them.
-const RARE_FAILURES: [(RedisMutant, u64); 4] = [
+const RARE_FAILURES: [(RedisMutant, u64); 5] = [
     (RedisMutant::GreetingIgnoresEdition, 478),
+    (RedisMutant::MoveCancelsLostSwitch, 3_735),
     (RedisMutant::MoveCleansUpAfterRollback, 356),
     (RedisMutant::MoveIgnoresReplicas, 957),
     (RedisMutant::MoveIgnoresToken, 354),
