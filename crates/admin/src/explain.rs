@@ -32,12 +32,14 @@ pub fn percent_encode(key: &[u8]) -> String {
     percent_encoding::percent_encode(key, ENCODED).to_string()
 }
 
-/// The query `?key=…&route=…`. A plus sign means a plus sign, not a space.
+/// The query `?key=…&route=…&brief=true`. A plus sign means a plus sign, not a space.
 pub(super) struct ExplainQuery<'q> {
     /// The percent-encoded key.
     pub(super) key: Option<&'q str>,
     /// Name of the key's route. `None`: the first route.
     pub(super) route: Option<String>,
+    /// A list of keys gets brief explanations.
+    pub(super) is_brief: bool,
 }
 
 impl<'q> ExplainQuery<'q> {
@@ -46,7 +48,7 @@ impl<'q> ExplainQuery<'q> {
             query.unwrap_or_default().split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
         };
         let route = value("route").map(|route| percent_decode_str(route).decode_utf8_lossy().into_owned());
-        ExplainQuery { key: value("key"), route }
+        ExplainQuery { key: value("key"), route, is_brief: value("brief") == Some("true") }
     }
 
     /// The decoded key.

@@ -7,7 +7,7 @@ use hyper::{Method, Request};
 use ringway_proxy::{KeySource, RouteOptions, RoutingOptions};
 
 use crate::answer::{AdminRefusal, AdminResponse, json, json_or_refusal};
-use crate::api::{Explanation, PoolExplanationView};
+use crate::api::{BriefExplanation, Explanation, PoolExplanationView};
 use crate::explain::{self, ExplainQuery, KeyQuestion};
 use crate::handlers::body_of;
 use crate::{AdminState, pools, protocols, tables};
@@ -15,9 +15,14 @@ use crate::{AdminState, pools, protocols, tables};
 /// The keys of a request.
 struct Question {
     keys: Vec<Vec<u8>>,
-    /// The body lists keys, so the response is a list.
-    is_list: bool,
+    response: ResponseForm,
     route: Option<String>,
+}
+
+enum ResponseForm {
+    One,
+    List,
+    BriefList,
 }
 
 /// Explains keys on one route, or in one pool. `process` knows the tables. `of_page` is the state of `pool`, or of the only
@@ -29,7 +34,7 @@ pub(super) async fn one_place(
     request: Request<Incoming>,
 ) -> AdminResponse {
     let explained = async {
-        let Question { keys, is_list, route } = Question::read(request).await?;
+        let Question { keys, response, route } = Question::read(request).await?;
         let mut options = (process.sources.routing)();
         if let Some(pool) = pool {
             let RoutingOptions { routes, policies, .. } = Arc::make_mut(&mut options);
@@ -50,7 +55,13 @@ pub(super) async fn one_place(
             route => in_pool(&of_page, route, &keys),
         };
         pool.inspect(|pool| tables::note_other_pools(&mut explained, pool));
-        Ok::<_, AdminRefusal>(if is_list { json(&explained) } else { json(&explained.pop()) })
+        Ok::<_, AdminRefusal>(match response {
+            ResponseForm::One => json(&explained.pop()),
+            ResponseForm::List => json(&explained),
+            ResponseForm::BriefList => {
+                json(&Vec::from_iter(explained.into_iter().map(BriefExplanation::from)))
+            }
+        })
     };
     explained.await.unwrap_or_else(AdminRefusal::into_response)
 }
@@ -129,12 +140,15 @@ impl Question {
         if let Some(question) = KeyQuestion::parse(&headers, &body) {
             let question = question.map_err(bad_key)?;
             let keys = vec![question.key().map_err(bad_key)?.to_vec()];
-            return Ok(Self { keys, is_list: false, route: question.route.or(query.route) });
+            return Ok(Self { keys, response: ResponseForm::One, route: question.route.or(query.route) });
         }
         let keys = explain::keys_of_lines(&body).map_err(bad_key)?;
-        let is_list = !keys.is_empty();
-        let keys = if is_list { keys } else { vec![query.key().map_err(bad_key)?] };
-        Ok(Self { keys, is_list, route: query.route })
+        if keys.is_empty() {
+            let keys = vec![query.key().map_err(bad_key)?];
+            return Ok(Self { keys, response: ResponseForm::One, route: query.route });
+        }
+        let response = if query.is_brief { ResponseForm::BriefList } else { ResponseForm::List };
+        Ok(Self { keys, response, route: query.route })
     }
 }
 

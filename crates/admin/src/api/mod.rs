@@ -1,6 +1,7 @@
 //! The JSON types of the admin API, shared by the listener and by the commands that ask it. New fields must have a
 //! default, because the listener and the command may have different versions.
 
+mod brief;
 mod disk;
 mod findings;
 mod pools;
@@ -12,6 +13,7 @@ use std::net::IpAddr;
 use ringway_topology::Algorithm;
 use serde::{Deserialize, Serialize};
 
+pub use self::brief::{BriefExplanation, BriefOwner};
 pub use self::disk::{CompactedView, CompactionOrder, DiskView};
 pub use self::findings::{CauseView, FindingView, Level, ProtocolView};
 pub use self::pools::{

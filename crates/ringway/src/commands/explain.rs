@@ -10,8 +10,8 @@ use std::process::ExitCode;
 use anyhow::Context;
 use percent_encoding::percent_decode_str;
 use ringway_admin::api::{
-    Explanation, MembersView, PartitionView, PlaceView, PoolExplanationView, RequestExplanation, RowView,
-    SampleRequest,
+    BriefExplanation, Explanation, MembersView, PartitionView, PlaceView, PoolExplanationView,
+    RequestExplanation, RowView, SampleRequest,
 };
 use ringway_admin::client::{AdminClient, member_url, names_pool};
 use ringway_admin::percent_encode;
@@ -213,25 +213,34 @@ async fn explain_file(args: &ExplainArgs, file: &Path) -> Result<ExitCode, Failu
         keys.push(key);
     }
     let mut admin = AdminClient::connect(&args.admin.admin).await?;
-    let path = format!("/v1/explain?{}", route(args));
+    let path = format!("/v1/explain?brief={}{}", !args.admin.json, route(args));
     for batch in batches(&keys) {
-        let explanations: Vec<Explanation> = admin.post(&path, batch.join("\n")).await?;
         let mut out = String::new();
-        for explanation in &explanations {
-            if args.admin.json {
+        if args.admin.json {
+            let explanations: Vec<Explanation> = admin.post(&path, batch.join("\n")).await?;
+            for explanation in &explanations {
                 let _ = writeln!(out, "{}", serde_json::to_string(explanation)?);
-            } else {
-                let owners: Vec<_> = explanation.owners.iter().map(|owner| owner.id.as_str()).collect();
-                let Explanation { key, hash, partition, epoch, choice, place, .. } = explanation;
-                let choice = choice.as_deref().unwrap_or("-");
-                let pool = place.as_ref().map(|place| format!("\t{}", place.pool.as_deref().unwrap_or("-")));
-                let (owners, pool) = (owners.join(","), pool.unwrap_or_default());
-                let _ = writeln!(out, "{hash}\t{partition}\t{epoch}\t{owners}\t{choice}\t{key}{pool}");
+            }
+        } else {
+            let explanations: Vec<BriefExplanation> = admin.post(&path, batch.join("\n")).await?;
+            for (key, explanation) in batch.iter().zip(&explanations) {
+                write_line(&mut out, key, explanation);
             }
         }
         print(&out)?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn write_line(out: &mut String, key: &str, explanation: &BriefExplanation) {
+    let BriefExplanation { hash, partition, epoch, owners, choice, place, .. } = explanation;
+    let owners = Vec::from_iter(owners.iter().map(|owner| owner.id.as_str())).join(",");
+    let choice = choice.as_deref().unwrap_or("-");
+    let _ = write!(out, "{hash}\t{partition}\t{epoch}\t{owners}\t{choice}\t{key}");
+    if let Some(place) = place {
+        let _ = write!(out, "\t{}", place.pool.as_deref().unwrap_or("-"));
+    }
+    out.push('\n');
 }
 
 /// The query parameter for `--route`, or nothing.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use ringway_admin::api::{Explanation, PoolsView};
+use ringway_admin::api::{BriefExplanation, PoolsView};
 use ringway_admin::client::{AdminClient, pool_in_use};
 use ringway_admin::percent_encode;
 use ringway_admin::plan::PlanView;
@@ -68,14 +68,14 @@ impl RequestMoves {
         route: Option<&str>,
         counts: &[(String, u64)],
     ) -> Result<Self, Failure> {
-        let query = route.map(|name| format!("route={}", percent_encode(name.as_bytes())));
-        let path = format!("/v1/explain?{}", query.unwrap_or_default());
+        let query = route.map(|name| format!("&route={}", percent_encode(name.as_bytes())));
+        let path = format!("/v1/explain?brief=true{}", query.unwrap_or_default());
         let keys = Vec::from_iter(counts.iter().map(|(key, _)| percent_encode(key.as_bytes())));
         let mut counts = counts.iter().map(|(_, count)| *count);
         let pool = planned_pool(admin, route).await?;
         let mut counter = RequestCounter::new(plan, pool).map_err(Failure::bad_input)?;
         for batch in batches(&keys) {
-            let explanations: Vec<Explanation> = admin.post(&path, batch.join("\n")).await?;
+            let explanations: Vec<BriefExplanation> = admin.post(&path, batch.join("\n")).await?;
             for (explanation, count) in explanations.iter().zip(&mut counts) {
                 counter.add(explanation, count).map_err(Failure::bad_input)?;
             }
@@ -168,7 +168,7 @@ impl<'p> RequestCounter<'p> {
         })
     }
 
-    fn add(&mut self, key: &Explanation, count: u64) -> Result<(), String> {
+    fn add(&mut self, key: &BriefExplanation, count: u64) -> Result<(), String> {
         let moves = &mut self.moves;
         let is_of_other_pool = |pool: &String| Some(pool) != self.pool.as_ref();
         if key.place.as_ref().is_some_and(|place| place.pool.as_ref().is_none_or(is_of_other_pool)) {
