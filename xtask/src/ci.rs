@@ -36,7 +36,7 @@ pub(crate) fn run() -> Result<ExitCode> {
         report.step("rustdoc", rustdoc);
     });
     report.step("msrv", msrv::run);
-    report.step("instructions", || instructions::run(&[]));
+    report.step("instructions", instructions::check_examples);
     report.print();
     tally.print();
     let all_passed = report.steps.iter().all(|(_, _, error)| error.is_none());

@@ -13,10 +13,11 @@ use crate::locked::InstructionCounts;
 use crate::peers::usable_cores;
 use crate::profiles::RELEASE;
 use crate::run::{self, check, root, target_dir};
-use crate::tools;
+use crate::{store_instructions, tools};
 
 /// The example program that is counted. It forwards requests.
 pub(crate) const EXAMPLE: &str = "forward_requests";
+const RECORDED: &str = "benches/instructions.txt";
 const LINKER_SCRIPT: &str = "crates/ringway/request-path.ld";
 /// The kinds of request that the example can run.
 const CASES: [&str; 16] = [
@@ -58,6 +59,24 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
     if !matches!(args, [] | ["--write"]) {
         bail!("instructions takes --write and nothing else");
     }
+    let mut counted = count_examples()?;
+    counted.extend(store_instructions::count()?);
+    if args == ["--write"] {
+        return fs::write(root().join(RECORDED), show(&counted)).context(RECORDED);
+    }
+    compare(&counted, &recorded()?)
+}
+
+/// The step of CI. It leaves out the cases of the store, because CI has no time to optimise the whole program.
+pub(crate) fn check_examples() -> Result<()> {
+    compare(&count_examples()?, &recorded()?)
+}
+
+fn recorded() -> Result<BTreeMap<String, u64>> {
+    parse(&fs::read_to_string(root().join(RECORDED)).context(RECORDED)?)
+}
+
+fn count_examples() -> Result<BTreeMap<String, u64>> {
     tools::install_missing(&[tools::VALGRIND])?;
     crate::redis::install_server()?;
     for arguments in builds()? {
@@ -83,13 +102,7 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
     }
     counted.extend(footprint(&of_http)?);
     counted.insert("data-misses".to_owned(), data_misses(&of_http)?);
-    let recorded_file = root().join("benches/instructions.txt");
-    if args == ["--write"] {
-        return fs::write(&recorded_file, show(&counted))
-            .with_context(|| recorded_file.display().to_string());
-    }
-    let text = fs::read_to_string(&recorded_file).with_context(|| recorded_file.display().to_string())?;
-    compare(&counted, &parse(&text)?)
+    Ok(counted)
 }
 
 /// Builds [`EXAMPLE`] without the linker script, for whose section callgrind names no file. Returns the program's path.
@@ -200,7 +213,7 @@ pub(crate) fn profile(
 }
 
 /// The total at the end of a thread's profile.
-fn total(profile: &str, event: &str) -> Option<u64> {
+pub(crate) fn total(profile: &str, event: &str) -> Option<u64> {
     let words = |name| profile.lines().find_map(|line| line.strip_prefix(name)).map(str::split_whitespace);
     words("events:")?.zip(words("totals:")?).find(|(name, _)| *name == event)?.1.parse().ok()
 }
@@ -210,7 +223,8 @@ fn show(counted: &BTreeMap<String, u64>) -> String {
         "# Instructions of one worker per request, by `cargo xtask instructions --write`.\n\
          # Sixteen connections, and one for Redis. Each has one request at a time, or sixteen with HTTP/2 (h2) and in a pipeline.\n\
          # code-lines and code-pages count the blocks of 64 B and of 4 KiB with the code of pool-get-128, on one connection.\n\
-         # data-misses counts its misses in a data cache of 4 KiB.\n",
+         # data-misses counts its misses in a data cache of 4 KiB.\n\
+         # store-* count all threads of a proxy, and of one of three nodes, for values of 1 KiB.\n",
     );
     for (case, instructions) in counted {
         let _ = writeln!(text, "{case} {instructions}");

@@ -42,6 +42,7 @@ mod sim;
 mod slow_tests;
 mod soak;
 mod store_costs;
+mod store_instructions;
 mod table_changes;
 mod test;
 mod tidy;
