@@ -8,6 +8,7 @@ use ringway_control::stores::{PoolMember, StorePool};
 use ringway_control::{ClusterView, CompanionCommand, Founding, OrderPhase, StoreReport};
 use ringway_http::edge::{Edge, EdgeOptions, WorkerId};
 use ringway_member::{Member, MemberHandle};
+use ringway_proxy::body::ROUTER_PATIENCE;
 use ringway_proxy::metrics::Metrics;
 use ringway_store_moves::{self as moves, Ledger, Start, StoreMover};
 use ringway_stores::{Store, StoreError, StorePath};
@@ -23,7 +24,7 @@ use crate::founding;
 use crate::identity::{Evidence, Identity, Marker, check_terms, identify};
 use crate::options::CompanionOptions;
 use crate::requests::{Dialect, PathRules};
-use crate::routers::{PATIENCE, WorkerRouters};
+use crate::routers::WorkerRouters;
 use crate::service::Service;
 use crate::shared::{Parts, Shared};
 
@@ -279,7 +280,7 @@ fn listen(shared: &Arc<Shared>) -> Result<Edge, StartError> {
         listen: shared.options.listen,
         // A proxy closes the connection of a request that it has given up. Such a write must not wait here, and follow a later one.
         abort_on_close: true,
-        body_idle_timeout: PATIENCE,
+        body_idle_timeout: ROUTER_PATIENCE,
         ..EdgeOptions::default()
     };
     options.workers = options.worker_count().min(WORKERS_MAX);

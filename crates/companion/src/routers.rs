@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
+use ringway_proxy::body::ROUTER_PATIENCE;
 use ringway_proxy::metrics::WorkerMetrics;
 use ringway_proxy::{
     ClaimHints, ClusterFeed, KeySource, RouteMatch, RouteOptions, Router, RouterError, Routers,
@@ -17,8 +17,6 @@ use ringway_topology::{
 };
 use tokio::sync::watch;
 
-/// The proxy in front decides how long a request may take, and closes its connection then.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(3_600);
 /// Largest number of routers to other companions. Addresses that are out of use go with the rest.
 const ROUTERS_MAX: usize = 1_024;
 
@@ -82,8 +80,8 @@ fn routers(name: &str, address: SocketAddr, changes: &watch::Sender<u64>) -> Res
     options.headers.plain_backends = true;
     // A request may return to a companion with a newer claim, which is no loop.
     options.headers.via = false;
-    options.upstream.total_timeout = PATIENCE;
-    options.upstream.head_timeout = PATIENCE;
+    options.upstream.total_timeout = ROUTER_PATIENCE;
+    options.upstream.head_timeout = ROUTER_PATIENCE;
     options.upstream.upgrades.clear();
     Routers::new(options, feed)
 }

@@ -15,6 +15,7 @@ use http_body_util::BodyExt;
 use ringway_member::clock::Clock;
 use ringway_ownership::{self as ownership, Position, WriteOutcome, WriteRequest};
 use ringway_proxy::body::ClientHandle;
+use ringway_proxy::body::wait_for_router;
 use ringway_proxy::edge::{ConnectionInfo, WorkerService};
 use ringway_proxy::key::RoutingKey;
 use ringway_proxy::metrics::{MethodClass, Misdirected};
@@ -96,7 +97,11 @@ impl<S: ReplicaStore> WorkerService for ClaimedService<S> {
     async fn call(self: Rc<Self>, request: Request<Body>, connection: ConnectionInfo) -> Response<Body> {
         let started_at = Instant::now();
         let method = MethodClass::from(request.method());
-        let (response, is_counted) = self.handle_request(request, connection).await;
+        let is_routed = is_from_router(&request);
+        let (mut response, is_counted) = self.handle_request(request, connection).await;
+        if is_routed {
+            wait_for_router(&mut response);
+        }
         if !is_counted {
             self.context.metrics.request(KEY_ROUTE, method, response.status(), started_at.elapsed());
         }

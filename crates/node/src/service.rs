@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use http::{HeaderValue, Method, Request, Response, StatusCode, request};
 use http_body_util::BodyExt;
+use ringway_proxy::body::wait_for_router;
 use ringway_proxy::edge::{ConnectionInfo, WorkerService};
 use ringway_proxy::key::RoutingKey;
 use ringway_proxy::metrics::{MethodClass, Misdirected};
@@ -50,7 +51,11 @@ impl<S: PartitionStore> WorkerService for DerivedService<S> {
     async fn call(self: Rc<Self>, request: Request<Body>, connection: ConnectionInfo) -> Response<Body> {
         let started_at = Instant::now();
         let method = MethodClass::from(request.method());
-        let (response, is_counted) = self.handle_request(request, connection).await;
+        let is_routed = is_from_router(&request);
+        let (mut response, is_counted) = self.handle_request(request, connection).await;
+        if is_routed {
+            wait_for_router(&mut response);
+        }
         if !is_counted {
             self.context.metrics.request(KEY_ROUTE, method, response.status(), started_at.elapsed());
         }

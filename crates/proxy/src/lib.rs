@@ -88,7 +88,7 @@ mod attempt_report;
 pub mod body {
     pub use ringway_http::body::{Body, BoxError, ClientHandle};
 
-    pub use crate::follow_body::{follow_body, keep_until_end};
+    pub use crate::follow_body::{ROUTER_PATIENCE, follow_body, keep_until_end, wait_for_router};
 }
 mod body_memory;
 pub mod claim;

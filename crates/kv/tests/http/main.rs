@@ -574,3 +574,25 @@ fn shutdown_finishes_requests_in_progress() {
     assert_eq!(drained.aborted, 0);
     assert!(node.has_key(b"k"));
 }
+
+#[test]
+fn node_leaves_the_limit_of_a_pause_to_the_router() {
+    let mut options = node_options();
+    options.edge.body_idle_timeout = Duration::from_millis(100);
+    let node = Running::start(1, kv_options(), options);
+    node.publish(&map(&[node.addr()], |_| 0));
+    // More than the kernels of both sides take.
+    let large = value(12 << 20);
+    ringway_testkit::wait::eventually("an upload without a pause", || {
+        let mut stream = TcpStream::connect(node.addr()).ok()?;
+        let head = head("PUT", "/kv/large", &format!("Content-Length: {}\r\n", large.len()));
+        stream.write_all(&[head.as_bytes(), &large].concat()).ok()?;
+        stream.read_to_end(&mut Vec::new()).ok()?;
+        node.has_key(b"large").then_some(())
+    });
+
+    let mut stream = TcpStream::connect(node.addr()).unwrap();
+    stream.write_all(head("GET", "/kv/large", &routed(partition(b"large"), 0)).as_bytes()).unwrap();
+    ringway_testkit::wait::wait_for(Duration::from_secs(1));
+    assert!(TestResponse::read(&mut stream).body == large, "the node has cut the response");
+}
