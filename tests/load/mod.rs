@@ -5,6 +5,7 @@
 #![expect(clippy::unwrap_used, reason = "a panic names the line that failed")]
 
 mod actions;
+mod gates;
 mod real_keys;
 mod requests;
 mod scenarios;

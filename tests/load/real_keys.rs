@@ -149,6 +149,18 @@ fn plan_predicts_the_requests_that_a_join_moves() {
     let row = printed.lines().find_map(|line| line.strip_prefix("busiest ÷ mean")).unwrap();
     assert_eq!(Vec::from_iter(row.split_whitespace()), ratios);
 
+    let clean = fs::read_to_string(&file).unwrap();
+    let encoded = |key: &str| String::from_iter(key.bytes().map(|byte| format!("%{byte:02X}"))) + "\n";
+    fs::write(
+        &file,
+        "# from the access log\nuser_id\n".to_owned() + &String::from_iter(clean.lines().map(encoded)),
+    )
+    .unwrap();
+    let of_log =
+        |more: &[&str]| run_json(&[&plan[..], &["--join", "c", "--json"], more].concat())["requests"].clone();
+    assert_eq!(of_log(&[]), result["requests"]);
+    assert_eq!(of_log(&["--literal-keys"])["total"], 302);
+
     let refused = run(&[&plan[..], &["--placement=nginx"]].concat());
     let is_named = String::from_utf8_lossy(&refused.stderr).contains("hashes keys by crc32");
     assert!(refused.status.code() == Some(BAD_INPUT) && is_named, "{refused:?}");

@@ -30,7 +30,12 @@ pub enum FlagForm {
     List,
     /// Like `List`, or a mapping. Each entry becomes a value, with this text between its key and its value.
     Pairs(&'static str),
+    /// Like `Pairs("=")`. A value may also be a mapping of `run` and options, and becomes `KEY(OPTION=VALUE,...)=RUN`.
+    Actions,
 }
+
+/// The key of the command in the mapping of an action.
+const RUN: &str = "run";
 
 /// Checks a value of the flag with this name. The message must not contain a secret.
 pub type CheckValue<'c> = &'c dyn Fn(&str, &str) -> Result<(), String>;
@@ -118,6 +123,7 @@ impl Reader<'_> {
             (Kind::Text(text), form, _) => {
                 let value = match (key, form) {
                     (Some(key), FlagForm::Pairs(separator)) => format!("{key}{separator}{text}"),
+                    (Some(key), FlagForm::Actions) => format!("{key}={text}"),
                     _ => text.clone(),
                 };
                 match (self.check)(&flag.name, &value) {
@@ -125,11 +131,24 @@ impl Reader<'_> {
                     Err(message) => self.report.add(error(message)),
                 }
             }
-            (Kind::Sequence(items), FlagForm::List | FlagForm::Pairs(_), _) => {
+            (Kind::Sequence(items), FlagForm::List | FlagForm::Pairs(_) | FlagForm::Actions, _) => {
                 items.iter().for_each(|item| self.values(flag, key, item));
             }
-            (Kind::Mapping(entries), FlagForm::Pairs(_), None) => {
+            (Kind::Mapping(entries), FlagForm::Pairs(_) | FlagForm::Actions, None) => {
                 entries.iter().for_each(|entry| self.values(flag, Some(&entry.key), &entry.value));
+            }
+            (Kind::Mapping(entries), FlagForm::Actions, Some(key)) => {
+                match entries.iter().find(|it| it.key == RUN) {
+                    Some(run) => {
+                        let key = format!("{key}({})", self.options(entries).join(","));
+                        self.values(flag, Some(&key), &run.value);
+                    }
+                    None => {
+                        self.report.add(error(format!("has a mapping without `{RUN}`")).remedy(
+                            "write the command after `run:`; put a command with `{` or `: ` in quotes",
+                        ))
+                    }
+                }
             }
             (kind, ..) => {
                 let problem = error(format!("has {}", node.kind_name())).accepted("a single value");
@@ -141,6 +160,24 @@ impl Reader<'_> {
                 });
             }
         }
+    }
+
+    /// The entries of an action besides its command, each as `OPTION=VALUE`. No shell replaces their variables.
+    fn options(&self, entries: &[Entry]) -> Vec<String> {
+        let mut options = Vec::new();
+        for Entry { key, key_at, value } in entries.iter().filter(|entry| entry.key != RUN) {
+            let mut value = value.clone();
+            variables::replace(&mut value, &variables::process_variable, self.report);
+            match value.kind {
+                Kind::Text(text) if !text.contains([',', ')']) => options.push(format!("{key}={text}")),
+                _ => self.report.add(Problem::error(
+                    *key_at,
+                    &echo(key),
+                    "needs one value, without `,` or `)`",
+                )),
+            }
+        }
+        options
     }
 
     fn refuse_unknown(&self, key: &str, at: Mark) {

@@ -19,7 +19,7 @@ pub const DEPTH_MAX: usize = 16;
 pub const NODES_MAX: usize = 65_536;
 
 /// A value with its place.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Node {
     pub(crate) at: Mark,
     pub(crate) kind: Kind,
@@ -28,7 +28,7 @@ pub(crate) struct Node {
 }
 
 /// The kind of a value, with its content.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) enum Kind {
     /// No value, `~` or `null`.
     Null,
@@ -41,7 +41,7 @@ pub(crate) enum Kind {
 }
 
 /// A key with its value.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Entry {
     pub(crate) key: String,
     pub(crate) key_at: Mark,

@@ -8,6 +8,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::clock::SECOND;
+use crate::histogram::Histogram;
 use crate::moves::KeyMoves;
 use crate::outcome::{Method, Outcome};
 use crate::stats::{Finished, grown_to};
@@ -35,6 +36,9 @@ pub struct Cost {
     pub misses: u64,
     /// The longest time from a request's scheduled time to its response or its failure, in milliseconds.
     pub longest_wait_ms: f64,
+    /// The p99 of these times: of all requests, or of those until the action was steady, whichever is higher. So a long
+    /// calm time does not hide the disturbance. `None` without a request.
+    pub p99_ms: Option<f64>,
     /// Seconds until the last disturbance ended: 0 without one, and `None` if it did not end, or for the baseline.
     pub steady_after_seconds: Option<f64>,
     /// The disturbance that lasted longest: `errors`, `waits`, `misses` or `moves`.
@@ -72,6 +76,8 @@ pub(crate) struct Periods {
 struct Period {
     start: u64,
     seconds: Vec<Counts>,
+    /// The waits of the requests of each second.
+    waits: Vec<Histogram>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -91,7 +97,7 @@ struct Counts {
 
 impl Periods {
     pub(crate) fn new(measured_from: u64) -> Self {
-        Self { periods: vec![Period { start: measured_from, seconds: Vec::new() }], limits: LIMITS_MIN }
+        Self { periods: vec![Period::new(measured_from)], limits: LIMITS_MIN }
     }
 
     /// Number of actions that have started.
@@ -104,7 +110,7 @@ impl Periods {
         if self.actions() == 0 {
             self.limits = Limits::of_baseline(&self.periods[0].whole_seconds()).unwrap_or(LIMITS_MIN);
         }
-        self.periods.push(Period { start, seconds: Vec::new() });
+        self.periods.push(Period::new(start));
     }
 
     /// Whether the baseline is longer than a second.
@@ -126,9 +132,11 @@ impl Periods {
     pub(crate) fn count(&mut self, request: &Finished<'_>) {
         let Finished { due, answered, net_wait, method, outcome, .. } = *request;
         let (index, time) = (self.of_request(due, answered), self.attribution_time(due, answered));
-        let Period { start, seconds } = &mut self.periods[index];
+        let Period { start, seconds, waits } = &mut self.periods[index];
+        let second = (time.saturating_sub(*start) / SECOND) as usize;
+        grown_to(waits, second).record(answered.saturating_sub(due));
         let is_error = matches!(outcome, Outcome::Failed { .. });
-        grown_to(seconds, (time.saturating_sub(*start) / SECOND) as usize).add(&Counts {
+        grown_to(seconds, second).add(&Counts {
             requests: 1,
             errors: is_error.into(),
             reads: (method == Method::Read && !is_error).into(),
@@ -143,7 +151,16 @@ impl Periods {
 
     /// The counts of the baseline.
     pub(crate) fn baseline(&self) -> Cost {
-        sum(&self.periods[0].seconds).cost()
+        let period = &self.periods[0];
+        Cost { p99_ms: p99_ms(&period.waits), ..sum(&period.seconds).cost() }
+    }
+
+    /// [`Cost::p99_ms`] of an action that is steady, and whose command has ended, at the time `calm_from`.
+    pub(crate) fn p99_ms(&self, period: usize, calm_from: u64) -> Option<f64> {
+        let Period { start, waits, .. } = &self.periods[period];
+        let disturbed_seconds = (calm_from.saturating_sub(*start) / SECOND + 1) as usize;
+        let of_disturbance = p99_ms(&waits[..disturbed_seconds.min(waits.len())]);
+        of_disturbance.into_iter().chain(p99_ms(waits)).reduce(f64::max)
     }
 
     /// The cost of the action whose period this is. `end` is the end of the period. `moves_end` is the time until which
@@ -180,6 +197,10 @@ impl Periods {
 }
 
 impl Period {
+    fn new(start: u64) -> Self {
+        Self { start, seconds: Vec::new(), waits: Vec::new() }
+    }
+
     /// The seconds that have requests. The last one is incomplete, so it joins the one before it.
     fn whole_seconds(&self) -> Vec<Counts> {
         let (whole, rest) = self.seconds.split_at(self.seconds.len().saturating_sub(2));
@@ -272,6 +293,12 @@ pub(crate) fn share(part: u64, whole: u64) -> f64 {
     part as f64 / whole.max(1) as f64
 }
 
+fn p99_ms(seconds: &[Histogram]) -> Option<f64> {
+    let mut all = Histogram::default();
+    seconds.iter().for_each(|second| all.add(second));
+    (all.count() > 0).then(|| all.percentiles().p99)
+}
+
 fn sum(seconds: &[Counts]) -> Counts {
     let mut sum = Counts::default();
     seconds.iter().for_each(|second| sum.add(second));
@@ -330,6 +357,27 @@ mod tests {
             let late = steady_after_seconds.unwrap() - seconds(length * MS);
             assert!((-0.011..=1.0).contains(&late), "seed {seed}: {costs:?}, {length}");
         }
+    }
+
+    #[test]
+    fn long_calm_time_does_not_hide_the_p99_of_an_action() {
+        let periods_with = |slow: std::ops::Range<u64>| {
+            let mut periods = Periods::new(0);
+            periods.begin(0);
+            for due in 0..60_000 {
+                let latency = if slow.contains(&due) { 80 } else { 1 };
+                periods.count(&Finished::read(due * MS, (due + latency) * MS, &Outcome::Done));
+            }
+            periods
+        };
+        let is_slow = |p99: Option<f64>| p99.unwrap() >= 80.0;
+        let short_disturbance = periods_with(1_000..1_300);
+        assert!(is_slow(short_disturbance.p99_ms(1, 1_400 * MS)));
+        assert!(!is_slow(short_disturbance.p99_ms(1, 59 * SECOND)), "these requests are 0.5 % of the row");
+        assert!(
+            is_slow(periods_with(30_000..32_000).p99_ms(1, 0)),
+            "slow requests after the steady time count"
+        );
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::action_limits::ActionLimits;
 use crate::header::Secrets;
 use crate::options::{Options, OptionsError, RATE_MAX};
 
@@ -24,6 +25,8 @@ pub struct Experiment {
     /// Whether the requests take the keys of `keys_file` line by line, repeats included. That replaces
     /// [`Options::distribution`].
     pub keys_in_order: bool,
+    /// Whether each line of `keys_file` is a key as it stands: nothing is decoded, and nothing is left out.
+    pub literal_keys: bool,
     /// The rate at the end of the measured phase. The rate changes linearly from [`Options::rate`].
     pub rate_end: Option<f64>,
     /// The response header that names the server.
@@ -35,12 +38,16 @@ pub struct Experiment {
 }
 
 /// A shell command and its time.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TimedAction {
     /// Time from the start of the measured phase.
     pub at: Duration,
     /// The command, for `sh -c`.
     pub command: String,
+    /// What reports call the action, in place of its command.
+    pub name: Option<String>,
+    /// The run fails if the action costs more.
+    pub limits: ActionLimits,
 }
 
 /// The commands of one time. They run one after the other, and have one cost.
@@ -48,6 +55,8 @@ pub struct TimedAction {
 pub(crate) struct Step {
     pub(crate) at: Duration,
     pub(crate) commands: Vec<String>,
+    pub(crate) name: Option<String>,
+    pub(crate) limits: ActionLimits,
 }
 
 impl Experiment {
@@ -115,6 +124,11 @@ impl Experiment {
         let step = |same_time: &[TimedAction]| Step {
             at: same_time[0].at,
             commands: same_time.iter().map(|action| action.command.clone()).collect(),
+            name: same_time.iter().find_map(|action| action.name.clone()),
+            limits: same_time
+                .iter()
+                .map(|action| action.limits)
+                .fold(ActionLimits::default(), ActionLimits::and),
         };
         actions.chunk_by(|a, b| a.at == b.at).map(step).collect()
     }

@@ -1,16 +1,19 @@
 //! The names of the keys: numbered ones, or the lines of a file.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read};
 use std::path::Path;
 
+use crate::logged_keys::{KeyLines, has_escape, is_comment, is_heading};
 use crate::options::KEYS_MAX;
 
 /// Largest file of keys, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 /// Longest key of a file, in bytes.
 const KEY_BYTES_MAX: usize = 1_024;
+const TAKE_LITERALLY: &str = "--literal-keys takes each line as it stands";
 
 /// The names of a run's keys, by index. An index beyond the listed names has a numbered name.
 #[derive(Debug, Default)]
@@ -82,8 +85,8 @@ impl KeysFile {
     ///
     /// # Errors
     /// The file has no key or too many lines, or a line is no key. The text names the line.
-    pub fn parse(bytes: Vec<u8>) -> Result<Self, String> {
-        Self::parse_text(&decode(bytes)?, KEYS_MAX)
+    pub fn parse(bytes: Vec<u8>, form: KeyLines) -> Result<Self, String> {
+        Self::parse_text(&decode(bytes)?, form, KEYS_MAX)
     }
 
     /// Each key once, with the number of its lines.
@@ -96,12 +99,29 @@ impl KeysFile {
         counts
     }
 
-    fn parse_text(text: &str, keys_max: u32) -> Result<Self, String> {
+    fn parse_text(text: &str, form: KeyLines, keys_max: u32) -> Result<Self, String> {
         let line_end = if text.contains('\n') { '\n' } else { '\r' };
-        let lines = || {
+        let all_lines = || {
             let trimmed = text.split(line_end).map(|line| line.trim_start_matches('\u{feff}').trim());
             (1..).zip(trimmed).filter(|(_, line)| !line.is_empty())
         };
+        let first = all_lines().find(|(_, line)| !is_comment(line));
+        // A heading stands once. A key of the same spelling in further lines is a key.
+        let heading =
+            first.filter(|(_, it)| is_heading(it) && all_lines().filter(|(_, line)| line == it).count() == 1);
+        let is_key =
+            |it: &(usize, &str)| form == KeyLines::Literal || !(is_comment(it.1) || Some(*it) == heading);
+        let lines = || all_lines().filter(is_key);
+        let mut notes = Vec::new();
+        if let Some((number, _)) = all_lines().find(|line| !is_key(line)) {
+            notes.push(format!(
+                "a heading and comments are left out, from line {number} on; {TAKE_LITERALLY}"
+            ));
+        }
+        let is_encoded = form.is_of_url() && lines().any(|(_, line)| has_escape(line));
+        if is_encoded {
+            notes.push(format!("the keys are percent-encoded, and count as decoded; {TAKE_LITERALLY}"));
+        }
         let count = lines().count();
         if count > keys_max as usize {
             return Err(format!("the file has {count} keys; at most {keys_max} are accepted"));
@@ -115,21 +135,23 @@ impl KeysFile {
         let mut indexes = HashMap::new();
         for (number, line) in lines() {
             let key = unquoted(line).filter(|_| is_quoted).unwrap_or(line);
-            check_key(key).map_err(|problem| format!("line {number} {problem}"))?;
+            let key = if is_encoded { form.decode(key) } else { Some(Cow::Borrowed(key)) };
+            let key =
+                key.ok_or_else(|| format!("line {number} is not UTF-8 once it is decoded; remove it"))?;
+            check_key(&key).map_err(|problem| format!("line {number} {problem}"))?;
             if key.is_empty() {
                 continue;
             }
-            let index = *indexes.entry(key).or_insert(keys.listed());
-            if index == keys.listed() {
+            let index = *indexes.entry(key).or_insert_with_key(|key| {
                 keys.text.push_str(key);
                 keys.ends.push(keys.text.len() as u32);
-            }
+                keys.listed() - 1
+            });
             line_keys.push(index);
         }
         if keys.ends.is_empty() {
             return Err("the file has no key; write one key in each line".to_owned());
         }
-        let mut notes = Vec::new();
         if let Some(separator) =
             [',', ';', '|', ' '].into_iter().find(|it| lines().all(|l| l.1.contains(*it)))
         {
@@ -139,7 +161,7 @@ impl KeysFile {
         }
         let is_markup = |line: &str| line.starts_with(['"', '[', '{', '|']) || line.contains("---");
         if let Some((number, _)) = lines().find(|(_, line)| !is_quoted && is_markup(line)) {
-            notes.push(format!("line {number} is used as a key; headings, quotes and rules are not removed"));
+            notes.push(format!("line {number} is used as a key; quotes and rules are not removed"));
         }
         Ok(Self { keys, lines: line_keys, notes })
     }
@@ -205,7 +227,7 @@ mod tests {
     use crate::workload::key_name;
 
     fn names(bytes: &[u8]) -> Result<(Vec<String>, Vec<String>), String> {
-        let KeysFile { keys, notes, .. } = KeysFile::parse(bytes.to_vec())?;
+        let KeysFile { keys, notes, .. } = KeysFile::parse(bytes.to_vec(), KeyLines::OfPath)?;
         Ok(((0..keys.listed()).map(|key| keys.owned_name(key)).collect(), notes))
     }
 
@@ -233,6 +255,26 @@ mod tests {
     }
 
     #[test]
+    fn keys_of_a_log_count_as_the_route_reads_them() {
+        let log = "# exported\nuser_id\nann%40x.org\nann@x.org\n#Fields: uri\na+b%20c\n100%\n#general\n";
+        let counts = |text: &str, form| {
+            let counts = KeysFile::parse(text.into(), form).unwrap().counts();
+            Vec::from_iter(counts.iter().map(|(key, count)| format!("{count} {key}"))).join(",")
+        };
+        assert_eq!(counts(log, KeyLines::OfPath), "2 ann@x.org,1 a+b c,1 100%,1 #general");
+        assert_eq!(counts(log, KeyLines::OfQuery), "2 ann@x.org,1 a b c,1 100%,1 #general");
+        assert_eq!(counts(log, KeyLines::Plain), "1 ann%40x.org,1 ann@x.org,1 a+b%20c,1 100%,1 #general");
+        assert!(counts(log, KeyLines::Literal).starts_with("1 # exported,1 user_id,1 ann%40x.org"));
+        assert_eq!(
+            counts("ann+tag@x.org\n", KeyLines::OfQuery),
+            "1 ann+tag@x.org",
+            "the file is not encoded"
+        );
+        assert_eq!(counts("key\na\nkey\n", KeyLines::Plain), "2 key,1 a");
+        assert!(names(b"a\n%ff\n").unwrap_err().starts_with("line 2 is not UTF-8 once it is decoded"));
+    }
+
+    #[test]
     fn unusable_key_file_is_refused_with_its_cause() {
         for (bytes, cause) in [
             (&b""[..], "has no key"),
@@ -250,9 +292,9 @@ mod tests {
 
     #[test]
     fn key_file_with_too_many_keys_is_refused() {
-        assert!(KeysFile::parse_text("a\n\nb\n", 2).is_ok());
+        assert!(KeysFile::parse_text("a\n\nb\n", KeyLines::Plain, 2).is_ok());
         assert_eq!(
-            KeysFile::parse_text("a\nb\nc\n", 2).unwrap_err(),
+            KeysFile::parse_text("a\nb\nc\n", KeyLines::Plain, 2).unwrap_err(),
             "the file has 3 keys; at most 2 are accepted"
         );
     }
@@ -276,14 +318,15 @@ mod tests {
 
     #[test]
     fn repeated_key_has_one_index_and_keeps_its_lines() {
-        let file = KeysFile::parse("\"b\"\n\"a\"\n\n\"\"\n \"b\"\r\n\"c\"\n\"b\"".into()).unwrap();
+        let file =
+            KeysFile::parse("\"b\"\n\"a\"\n\n\"\"\n \"b\"\r\n\"c\"\n\"b\"".into(), KeyLines::Plain).unwrap();
         assert_eq!(file.lines, [0, 1, 0, 2, 0]);
         assert_eq!(file.counts(), [("b".to_owned(), 3), ("a".to_owned(), 1), ("c".to_owned(), 1)]);
     }
 
     #[test]
     fn markup_of_an_export_gets_a_note() {
-        for text in ["user_id\n\"a\"\n\"b\"\n", "[\"a\"]", " id\n----\n a\n(1 row)\n"] {
+        for text in ["name\n\"a\"\n\"b\"\n", "[\"a\"]", " id\n----\n a\n(1 row)\n"] {
             let (_, notes) = names(text.as_bytes()).unwrap();
             assert!(notes.iter().any(|note| note.ends_with("are not removed")), "{text}: {notes:?}");
         }
@@ -291,7 +334,7 @@ mod tests {
 
     #[test]
     fn key_beyond_the_list_has_a_numbered_name() {
-        let keys = KeysFile::parse("acme\nglobex corp\n".into()).unwrap().keys;
+        let keys = KeysFile::parse("acme\nglobex corp\n".into(), KeyLines::Plain).unwrap().keys;
         for key in [2, 10, 1_234_567, KEYS_MAX] {
             assert_eq!(keys.owned_name(key), key_name(key));
         }

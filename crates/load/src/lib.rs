@@ -22,6 +22,7 @@
 //!   whether they are linearizable.
 //! - `observer/` starts the actions and asks the admin listeners. `cost.rs` and `moves.rs` decide what an action cost.
 
+mod action_limits;
 pub mod audit;
 mod body;
 mod clock;
@@ -37,6 +38,7 @@ mod http2;
 mod idle;
 mod keys;
 mod lateness;
+mod logged_keys;
 mod moves;
 mod observer;
 mod options;
@@ -57,6 +59,7 @@ mod value;
 mod wire;
 pub mod workload;
 
+pub use action_limits::ActionLimits;
 pub use body::Body;
 pub use cost::{Cost, Limits};
 pub use engine::IN_FLIGHT_MAX;
@@ -66,6 +69,7 @@ pub use former_names::progress::Tick;
 pub use header::{Header, without_credentials};
 pub use histogram::{Histogram, Percentiles};
 pub use keys::KeysFile;
+pub use logged_keys::KeyLines;
 pub use moves::KeyMoves;
 pub use observer::Event;
 pub use options::{
@@ -74,6 +78,6 @@ pub use options::{
 };
 pub use progress::RunProgress;
 pub use run::{ExperimentError, LoadError, run, run_experiment};
-pub use summary::{ActionResult, AskedFor, Part, SecondOf, Summary};
+pub use summary::{ActionResult, AskedFor, Part, Ramp, SecondOf, Summary};
 pub use target::Target;
 pub use value::VALUE_BYTES_MIN;

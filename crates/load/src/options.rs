@@ -232,22 +232,10 @@ impl FromStr for Distribution {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn key_distribution_is_uniform_or_zipf() {
-        assert_eq!("uniform".parse(), Ok(Distribution::Uniform));
-        assert_eq!("zipf".parse(), Ok(Distribution::Zipf(0.99)));
-        assert_eq!("zipf:0.5".parse(), Ok(Distribution::Zipf(0.5)));
-        for wrong in ["", "zipf:1", "zipf:0", "zipf:x", "uniform:1", "zipf:NaN"] {
-            assert!(wrong.parse::<Distribution>().is_err(), "{wrong}");
-        }
-    }
-
-    #[test]
-    fn invalid_load_options_are_rejected() {
-        let good = Options {
+impl Options {
+    /// Valid options of a short run.
+    pub(crate) fn example() -> Self {
+        Self {
             targets: vec!["http://h".parse().unwrap()],
             admins: Vec::new(),
             rate: 10.0,
@@ -263,7 +251,27 @@ mod tests {
             timeout: Duration::from_secs(1),
             audit: true,
             objectives: Objectives::default(),
-        };
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_distribution_is_uniform_or_zipf() {
+        assert_eq!("uniform".parse(), Ok(Distribution::Uniform));
+        assert_eq!("zipf".parse(), Ok(Distribution::Zipf(0.99)));
+        assert_eq!("zipf:0.5".parse(), Ok(Distribution::Zipf(0.5)));
+        for wrong in ["", "zipf:1", "zipf:0", "zipf:x", "uniform:1", "zipf:NaN"] {
+            assert!(wrong.parse::<Distribution>().is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn invalid_load_options_are_rejected() {
+        let good = Options::example();
         assert_eq!(good.check(), Ok(()));
         let wrong: [fn(&mut Options); 12] = [
             |o| o.targets.push("http://h/cart".parse().unwrap()),

@@ -25,6 +25,7 @@ use crate::engine::{Destinations, Engine};
 use crate::exchange::ClientConnection;
 use crate::experiment::Experiment;
 use crate::keys::KeysFile;
+use crate::logged_keys::KeyLines;
 use crate::observer::{KeySample, Observations, Observer, Timeline};
 use crate::options::{Options, OptionsError};
 use crate::outcome::{Method, Outcome};
@@ -262,7 +263,7 @@ async fn load(
 /// order.
 fn read_keys(options: &mut Options, experiment: &Experiment) -> Result<KeysFile, OptionsError> {
     let file = match &experiment.keys_file {
-        Some(path) => read_keys_file(path, experiment.keys_in_order)?,
+        Some(path) => read_keys_file(path, key_lines(options, experiment), experiment.keys_in_order)?,
         None => KeysFile::default(),
     };
     let keys = &file.keys;
@@ -291,9 +292,17 @@ fn read_keys(options: &mut Options, experiment: &Experiment) -> Result<KeysFile,
     Ok(file)
 }
 
-fn read_keys_file(path: &Path, is_in_order: bool) -> Result<KeysFile, OptionsError> {
+/// A key is encoded when it goes into a URL, so an encoded line would be sent as another key than the log has.
+fn key_lines(options: &Options, experiment: &Experiment) -> KeyLines {
+    if experiment.literal_keys {
+        return KeyLines::Literal;
+    }
+    options.targets.iter().map(Target::key_lines).min().unwrap_or(KeyLines::Plain)
+}
+
+fn read_keys_file(path: &Path, form: KeyLines, is_in_order: bool) -> Result<KeysFile, OptionsError> {
     let of_file = |text: String| format!("--keys-file {}: {text}", path.display());
-    let parsed = KeysFile::read_bytes(path).and_then(KeysFile::parse);
+    let parsed = KeysFile::read_bytes(path).and_then(|bytes| KeysFile::parse(bytes, form));
     let mut file = parsed.map_err(|problem| OptionsError(of_file(problem)))?;
     if !is_in_order {
         let repeated = file.lines.len() - file.keys.listed() as usize;

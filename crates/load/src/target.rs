@@ -8,6 +8,7 @@ use ringway_net::tls::{CertificateFiles, UpstreamTlsOptions};
 
 use crate::body::Body;
 use crate::header::{HIDDEN, Header, without_credentials};
+use crate::logged_keys::KeyLines;
 use crate::options::{OptionsError, Reads};
 
 /// The placeholder for the key in a target's URL, headers and body.
@@ -101,6 +102,15 @@ impl Target {
     #[must_use]
     pub fn has_key_in_path(&self) -> bool {
         self.path.has_key()
+    }
+
+    /// The form in which a log of this target's requests has their keys.
+    pub(crate) fn key_lines(&self) -> KeyLines {
+        match &self.path.parts[..] {
+            [before_key, _, ..] if before_key.contains('?') => KeyLines::OfQuery,
+            [_, _, ..] if !self.is_redis() => KeyLines::OfPath,
+            _ => KeyLines::Plain,
+        }
     }
 
     /// The path of a key. The key must already be percent-encoded.

@@ -305,7 +305,11 @@ fn second_with_an_error_is_not_part_of_the_quiet_baseline() {
     let options =
         Options { rate: 100.0, duration: Duration::from_millis(1_200), audit: false, ..options(&server) };
     let mut experiment = Experiment::default();
-    experiment.actions.push(TimedAction { at: Duration::from_millis(1_100), command: "true".to_owned() });
+    experiment.actions.push(TimedAction {
+        at: Duration::from_millis(1_100),
+        command: "true".to_owned(),
+        ..TimedAction::default()
+    });
     let summary = run_experiment(options, &experiment, |_| {}, std::future::pending()).expect("a run ends");
     assert_eq!(["quiet", "disturbed"].map(|part| summary.by_phase[part].errors), [0, 12]);
 }

@@ -721,6 +721,10 @@ pub(crate) struct PlanArgs {
     /// change moves. With --table, also lists the keys that change their pool.
     #[arg(long, visible_alias = "keys-file", value_name = "FILE", conflicts_with = "nodes")]
     pub keys: Option<PathBuf>,
+    /// With --keys: take each line as it stands. Otherwise percent-encoded keys are decoded if the route decodes them, and
+    /// a heading and comments are left out.
+    #[arg(long, requires = "keys")]
+    pub literal_keys: bool,
     /// With --keys: the route that reads these keys, if routes hash different parts of a key.
     #[arg(long, value_name = "NAME", requires = "keys", conflicts_with_all = ["table", "nodes"])]
     pub route: Option<String>,

@@ -17,8 +17,8 @@ pub use self::brief::{BriefExplanation, BriefOwner};
 pub use self::disk::{CompactedView, CompactionOrder, DiskView};
 pub use self::findings::{CauseView, FindingView, Level, ProtocolView};
 pub use self::pools::{
-    LookupView, MissingPoolView, OldProcessView, PlaceView, PoolExplanationView, PoolView, PoolsView,
-    RowView, TableRowsView, TableView, UnlistedView,
+    KeyDecoding, KeyReadingView, LookupView, MissingPoolView, OldProcessView, PlaceView, PoolExplanationView,
+    PoolView, PoolsView, RowView, TableRowsView, TableView, UnlistedView,
 };
 pub use self::stores::{StoreView, StoresView};
 

@@ -1,5 +1,6 @@
 //! The JSON types of pools and tables.
 
+use ringway_proxy::KeySource;
 use ringway_reason::finding::Code;
 use serde::{Deserialize, Serialize};
 
@@ -52,6 +53,9 @@ pub struct PoolsView {
     /// The processes that hot restarts have replaced, and that still finish requests. The oldest is first.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub old_processes: Vec<OldProcessView>,
+    /// The routes that have a key.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub key_readings: Vec<KeyReadingView>,
 }
 
 /// A process that a hot restart has replaced.
@@ -280,5 +284,47 @@ impl PoolsView {
         }
         all.extend(self.tables.iter().flat_map(crate::diagnosis::of_table).map(|finding| (&finding).into()));
         all
+    }
+}
+
+/// How a route that has a key reads it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyReadingView {
+    /// The route's name.
+    pub route: String,
+    /// The pool that the route names.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub pool: Option<String>,
+    /// The table that names the pool of each key.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub table: Option<String>,
+    /// How the route decodes the key.
+    pub decoding: KeyDecoding,
+}
+
+/// How a route decodes its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum KeyDecoding {
+    /// The key is taken as it is sent.
+    None,
+    /// `%XX` is decoded.
+    Percent,
+    /// `%XX` is decoded, and a plus is a space.
+    Form,
+}
+
+impl KeyDecoding {
+    /// `None` for a route without a key. Of several sources, the first one counts.
+    pub(crate) fn of(source: &KeySource) -> Option<Self> {
+        match source {
+            KeySource::Unkeyed => None,
+            KeySource::Path(_) => Some(Self::Percent),
+            KeySource::Query(_) => Some(Self::Form),
+            KeySource::AsWritten(inner) => Self::of(inner).map(|it| it.min(Self::Percent)),
+            KeySource::Lower(inner) | KeySource::Matched(inner, _) => Self::of(inner),
+            KeySource::First(sources) => Self::of(sources.first()?),
+            _ => Some(Self::None),
+        }
     }
 }

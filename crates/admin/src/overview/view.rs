@@ -11,8 +11,8 @@ use ringway_reason::finding::Finding;
 use super::Past;
 use super::assessment::{Assessment, assess, process_findings};
 use crate::api::{
-    ClaimsView, FindingView, LastCheckView, LeavingView, Level, MembersView, MovesView, NodeView,
-    OverviewNode, OverviewView, PoolView, PoolsView, RouteView,
+    ClaimsView, FindingView, KeyDecoding, KeyReadingView, LastCheckView, LeavingView, Level, MembersView,
+    MovesView, NodeView, OverviewNode, OverviewView, PoolView, PoolsView, RouteView,
 };
 use crate::diagnosis::unusual::UnusualNode;
 use crate::diagnosis::{causes, node_state};
@@ -117,7 +117,17 @@ pub(crate) fn pools(state: &AdminState) -> PoolsView {
             table: policy.and_then(|policy| pools::table_of(policy.pool_by_key.as_ref()?)).map(str::to_owned),
         }
     });
+    let key_readings = routing.routes.iter().filter_map(|route| {
+        let policy = routing.policies.get(&route.name);
+        Some(KeyReadingView {
+            route: route.name.clone(),
+            pool: policy.and_then(|policy| policy.pool.clone()),
+            table: policy.and_then(|policy| pools::table_of(policy.pool_by_key.as_ref()?)).map(str::to_owned),
+            decoding: KeyDecoding::of(&route.key)?,
+        })
+    });
     PoolsView {
+        key_readings: key_readings.collect(),
         only: sources.has_pools_only,
         asked: sources.id.clone(),
         at_ms: wall_generation(),

@@ -7,7 +7,8 @@
   const cursors = document.querySelectorAll(".cursor");
   const timeColumn = document.getElementById("time")?.cellIndex;
   if (rows.length === 0) return;
-  const step = rows.length > 1 ? Number(rows[1].cells[0].textContent) : 1;
+  const step = rows.length > 1 ? Math.round(rows[1].cells[0].textContent - rows[0].cells[0].textContent) : 1;
+  const warmup = Number(table.dataset.warmup);
   for (const figure of document.querySelectorAll("figure")) {
     const svg = figure.querySelector("svg"), { first, count } = figure.querySelector("figcaption").dataset;
     svg.addEventListener("mouseleave", () => {
@@ -19,7 +20,8 @@
       const row = Math.floor((x - LEFT) / (WIDTH - LEFT - RIGHT) * end / step);
       const cells = rows[Math.min(rows.length - 1, Math.max(0, row))].cells, second = Number(cells[0].textContent);
       for (const cursor of cursors) {
-        for (const name of ["x1", "x2"]) cursor.setAttribute(name, LEFT + (second + 0.5) / end * (WIDTH - LEFT - RIGHT));
+        const at = LEFT + (warmup + second + 0.5) / end * (WIDTH - LEFT - RIGHT);
+        for (const name of ["x1", "x2"]) cursor.setAttribute(name, at);
         cursor.style.visibility = "visible";
       }
       const columns = Array.from({ length: Number(count) }, (_, at) => Number(first) + at);

@@ -53,6 +53,7 @@ pub fn html(summary: &Summary) -> String {
     list(&mut out, "bad", &summary.failures);
     list(&mut out, "note", &summary.notes);
     tiles(&mut out, summary);
+    list(&mut out, "note", summary.ramp.map(|ramp| format!("The ramp {ramp}")).as_slice());
     if let Some(table) = actions_table(summary) {
         page::table(&mut out, "What each action cost", &table);
         list(&mut out, "note", limits_text(&summary.actions).as_slice());
@@ -70,7 +71,7 @@ pub fn html(summary: &Summary) -> String {
         audit_section(&mut out, audit);
     }
     outputs(&mut out, &summary.actions, summary.load_began_unix_ms);
-    events(&mut out, &summary.events, summary.load_began_unix_ms);
+    events(&mut out, &summary.events, summary.load_began_unix_ms, axis.warmup);
     page::close(out, &plots, &axis, Some(summary.load_began_unix_ms))
 }
 
@@ -194,7 +195,7 @@ fn action_marks(actions: &[ActionResult], offset: f64) -> impl Iterator<Item = M
     actions.iter().filter_map(move |action| {
         Some(Mark {
             at: action.at_seconds? - offset,
-            label: table::one_line(&action.command),
+            label: table::one_line(action.name.as_ref().unwrap_or(&action.command)),
             is_action: true,
         })
     })
@@ -292,7 +293,7 @@ fn outputs(out: &mut String, actions: &[ActionResult], load_began_unix_ms: u64) 
     }
 }
 
-fn events(out: &mut String, events: &[Event], load_began_unix_ms: u64) {
+fn events(out: &mut String, events: &[Event], load_began_unix_ms: u64, warmup_seconds: f64) {
     if events.is_empty() {
         return;
     }
@@ -301,7 +302,7 @@ fn events(out: &mut String, events: &[Event], load_began_unix_ms: u64) {
         let _ = write!(
             out,
             "<tr><td>{:.1} s</td><td>{}</td><th>{}</th><td class=\"text\">{}</td></tr>",
-            event.at_seconds,
+            event.at_seconds - warmup_seconds,
             clock_time(load_began_unix_ms, event.at_seconds),
             escape(&event.kind.replace('_', " ")),
             escape(if event.text.is_empty() { &event.subject } else { &event.text })

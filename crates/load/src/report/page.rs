@@ -22,8 +22,8 @@ pub(super) fn close(mut out: String, plots: &[Plot], axis: &Axis, start_unix_ms:
     let _ = write!(
         out,
         "<details><summary>All numbers of the plots</summary><div class=\"wide\">\
-         <table id=\"numbers\" data-end=\"{}\"><thead><tr><th>second</th>",
-        axis.end
+         <table id=\"numbers\" data-end=\"{}\" data-warmup=\"{}\"><thead><tr><th>second</th>",
+        axis.end, axis.warmup
     );
     for (plot, curve) in curves() {
         let _ = write!(out, "<th>{}</th>", escape(format!("{} {}", curve.name, plot.column).trim()));
@@ -33,7 +33,7 @@ pub(super) fn close(mut out: String, plots: &[Plot], axis: &Axis, start_unix_ms:
     }
     out.push_str("</tr></thead><tbody>");
     for (row, (second, _)) in curves().take(1).flat_map(|(_, curve)| curve.points.iter().enumerate()) {
-        let _ = write!(out, "<tr><td>{second}</td>");
+        let _ = write!(out, "<tr><td>{}</td>", ((second - axis.warmup) * 1e3).round() / 1e3);
         for (_, curve) in curves() {
             let _ = write!(out, "<td>{}</td>", curve.points[row].1.map_or_else(|| "–".to_owned(), trim));
         }
@@ -58,7 +58,7 @@ pub(super) fn figures(out: &mut String, plots: &[Plot], axis: &Axis, marks: &[Ma
         let _ = writeln!(
             out,
             "<figure><figcaption data-first=\"{first_column}\" data-count=\"{}\"><b>{}</b> <span>{}</span>\
-             <span class=\"legend\">{}</span></figcaption>{}</figure>",
+             <span class=\"legend\">{}</span></figcaption><div class=\"wide\">{}</div></figure>",
             plot.curves.len(),
             escape(&plot.title),
             escape(plot.unit),

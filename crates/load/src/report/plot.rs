@@ -61,7 +61,7 @@ pub(super) struct Mark {
     pub(super) is_action: bool,
 }
 
-/// The time axis, which all plots of a report share.
+/// The time axis, which all plots of a report share. Its labels count from the end of the warm-up, as actions do.
 #[derive(Debug)]
 pub(super) struct Axis {
     /// Time at the right edge, in seconds.
@@ -210,8 +210,8 @@ fn grid(out: &mut String, axis: &Axis, scale: &Scale, top: f64, bottom: f64) {
             .find(|step| axis.end / step <= 12.0)
             .unwrap_or(14_400.0);
     let mut second = 0.0;
-    while second <= axis.end {
-        let x = axis.x(second);
+    while axis.warmup + second <= axis.end {
+        let x = axis.x(axis.warmup + second);
         let _ = write!(
             out,
             r#"<line class="grid" x1="{x:.1}" y1="{bottom:.1}" x2="{x:.1}" y2="{:.1}"/><text class="tick" x="{x:.1}" y="{:.1}" text-anchor="middle">{}</text>"#,

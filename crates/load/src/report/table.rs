@@ -8,7 +8,8 @@ use crate::moves::KeyMoves;
 use crate::summary::{ActionResult, Summary};
 
 /// The names of the figures of a [`Cost`].
-pub(super) const COST_NAMES: [&str; 5] = ["steady after", "longest wait", "errors", "misses", "keys moved"];
+pub(super) const COST_NAMES: [&str; 6] =
+    ["steady after", "p99", "longest wait", "errors", "misses", "keys moved"];
 /// The text of a missing value.
 pub(super) const UNKNOWN: &str = "-";
 /// Longest command in a table, in characters.
@@ -79,15 +80,18 @@ pub(super) fn clock_time(load_began_unix_ms: u64, seconds: f64) -> String {
     rfc3339(load_began_unix_ms.saturating_add_signed((seconds * 1e3).round() as i64))
 }
 
-/// The start of an action in the measured phase, and its command.
+/// The start of an action in the measured phase, and its name or command.
 pub(super) fn action_name(action: &ActionResult, warmup_seconds: f64) -> String {
     let at = action.at_seconds.map_or(action.planned_seconds, |at| at - warmup_seconds);
-    format!("{at:.1} s: {}", one_line(&action.command.trim().replace('\n', "; ")))
+    format!(
+        "{at:.1} s: {}",
+        one_line(&action.name.as_ref().unwrap_or(&action.command).trim().replace('\n', "; "))
+    )
 }
 
 /// The figures of [`COST_NAMES`].
-pub(super) fn cost_cells(cost: Option<&Cost>, has_misses: bool) -> [String; 5] {
-    let Some(cost) = cost.filter(|cost| cost.requests > 0) else { return [UNKNOWN; 5].map(String::from) };
+pub(super) fn cost_cells(cost: Option<&Cost>, has_misses: bool) -> [String; 6] {
+    let Some(cost) = cost.filter(|cost| cost.requests > 0) else { return [UNKNOWN; 6].map(String::from) };
     let steady = match (cost.steady_after_seconds, cost.disturbed_by.as_deref().map(one_line)) {
         (Some(seconds), Some(cause)) => format!("{seconds:.1} s ({cause})"),
         (None, Some(cause)) => format!("not yet ({cause})"),
@@ -96,6 +100,7 @@ pub(super) fn cost_cells(cost: Option<&Cost>, has_misses: bool) -> [String; 5] {
     };
     [
         steady,
+        cost.p99_ms.map_or_else(|| UNKNOWN.to_owned(), milliseconds),
         milliseconds(cost.longest_wait_ms),
         count_of(cost.errors, cost.requests),
         if has_misses { count_of(cost.misses, cost.reads) } else { UNKNOWN.to_owned() },

@@ -41,6 +41,8 @@ pub(crate) fn sample(seconds: usize) -> Summary {
         ..Cost::default()
     };
     let action = ActionResult {
+        name: None,
+        exceeded_limits: Vec::new(),
         command: "echo '<script>' && join n6".to_owned(),
         planned_seconds: 1.0,
         at_seconds: Some(3.0),
@@ -51,6 +53,7 @@ pub(crate) fn sample(seconds: usize) -> Summary {
         unsteady: None,
     };
     Summary {
+        ramp: None,
         version: 1,
         passed: false,
         failures: vec!["an error rate of 0.1, above 0".to_owned()],
@@ -205,8 +208,8 @@ fn html_report_has_the_clock_times_of_the_run_and_of_its_actions_events_and_seco
     for expected in [
         "2023-11-14T22:14:00.000Z to 2023-11-14T22:14:22.000Z",
         "1 s (2023-11-14T22:14:03.000Z): <code>",
-        "<td>-1.0 s</td><td>2023-11-14T22:13:59.000Z</td>",
-        "<td>7.1 s</td><td>2023-11-14T22:14:07.100Z</td>",
+        "<td>-3.0 s</td><td>2023-11-14T22:13:59.000Z</td>",
+        "<td>5.1 s</td><td>2023-11-14T22:14:07.100Z</td>",
         "<td>2023-11-14T22:14:21.000Z</td></tr></tbody>",
     ] {
         assert!(page.contains(expected), "{expected}");

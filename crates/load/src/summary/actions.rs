@@ -1,6 +1,7 @@
 //! The result of each action: how its command ended, and what it cost.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +21,8 @@ use crate::stats::{SERVERS_MAX, Stats};
 pub struct ActionResult {
     /// The command. Commands with the same time are joined by `&&`.
     pub command: String,
+    /// The name that the experiment gives the action.
+    pub name: Option<String>,
     /// The requested time, in seconds from the start of the measured phase.
     pub planned_seconds: f64,
     /// The actual start in seconds from the first arrival, as for events; `None` if the run was stopped before it.
@@ -28,6 +31,8 @@ pub struct ActionResult {
     pub took_seconds: Option<f64>,
     /// Why the action failed.
     pub failure: Option<String>,
+    /// A clause for each limit of the action that its cost exceeds.
+    pub exceeded_limits: Vec<String>,
     /// The end of the command's standard output and standard error.
     pub output: String,
     /// What clients noticed; `None` if the action did not start.
@@ -35,6 +40,17 @@ pub struct ActionResult {
     /// The time on the run's clock from the start until all was steady.
     #[serde(skip)]
     pub(crate) unsteady: Option<Range<u64>>,
+}
+
+impl ActionResult {
+    /// The action as the subject of a sentence.
+    pub(crate) fn subject(&self) -> String {
+        let Self { planned_seconds, command, .. } = self;
+        match &self.name {
+            Some(name) => format!("the action {name} at {planned_seconds} s"),
+            None => format!("the action at {planned_seconds} s, `{command}`,"),
+        }
+    }
 }
 
 pub(super) fn results(
@@ -51,9 +67,13 @@ pub(super) fn results(
         moving.extend(key_moving_spans(&observations.samples));
     }
     let result = |(index, step): (usize, Step)| {
-        let (command, planned_seconds, period) =
-            (step.commands.join(" && "), step.at.as_secs_f64(), index + 1);
-        let planned = ActionResult { command, planned_seconds, ..ActionResult::default() };
+        let period = index + 1;
+        let planned = ActionResult {
+            command: step.commands.join(" && "),
+            name: step.name,
+            planned_seconds: step.at.as_secs_f64(),
+            ..ActionResult::default()
+        };
         let Some((start, (took, ended))) = periods.start(period).zip(observations.actions.get(index)) else {
             return ActionResult {
                 failure: Some("did not start: the run was stopped".to_owned()),
@@ -75,7 +95,9 @@ pub(super) fn results(
             cost.steady_after_seconds = None;
         }
         let steady_at = cost.steady_after_seconds.map_or(end, |after| start + (after * SECOND as f64) as u64);
+        cost.p99_ms = periods.p99_ms(period, steady_at.max(start + took));
         ActionResult {
+            exceeded_limits: step.limits.exceeded_by(&cost),
             at_seconds: Some(seconds(start.saturating_sub(stats.begin))),
             took_seconds: Some(seconds(*took)),
             failure: ended.failure.clone(),
@@ -86,6 +108,17 @@ pub(super) fn results(
         }
     };
     experiment.steps().into_iter().enumerate().map(result).collect()
+}
+
+/// Names the actions that `--p99` lets pass, because their requests are few among all.
+pub(super) fn notes_on_p99(actions: &[ActionResult], p99_max: Duration) -> impl Iterator<Item = String> {
+    actions.iter().filter(|action| action.exceeded_limits.is_empty()).filter_map(move |action| {
+        let p99 = action.cost.as_ref()?.p99_ms.filter(|p99| *p99 > p99_max.as_secs_f64() * 1e3)?;
+        Some(format!(
+            "{} had a p99 of {p99} ms; --p99 judges the whole run, and an action takes a `p99` of its own",
+            action.subject()
+        ))
+    })
 }
 
 /// Says why the report lacks the servers or the moved keys.

@@ -1,6 +1,7 @@
 //! The result of a run as one document, which is the JSON file and the input of the report.
 
 mod actions;
+mod ramp;
 mod seconds;
 
 use std::collections::BTreeMap;
@@ -21,6 +22,7 @@ use crate::stats::{Phase, Stats, Tally};
 use crate::target::Target;
 use crate::workload::Distribution;
 pub use actions::ActionResult;
+pub use ramp::Ramp;
 pub use seconds::SecondOf;
 
 /// Version of the document's format.
@@ -96,6 +98,8 @@ pub struct Summary {
     pub baseline: Option<Cost>,
     /// The actions in the order of their times, each with its cost.
     pub actions: Vec<ActionResult>,
+    /// How far the ramp got; `None` at a constant rate.
+    pub ramp: Option<Ramp>,
     /// Events of the cluster.
     pub events: Vec<Event>,
     /// Values for every second, warm-up included.
@@ -187,6 +191,9 @@ impl Summary {
             notes
                 .push("`steady after` lacks a baseline: start the first action after 3 s or more".to_owned());
         }
+        if let Some(max) = options.objectives.p99_max {
+            notes.extend(actions::notes_on_p99(&actions, max));
+        }
         notes.extend(stats.lateness.distorts_latency().then(|| stats.lateness.note(stats.begin)));
         if stats.unwritten > 0 {
             notes.push(format!(
@@ -246,6 +253,7 @@ impl Summary {
             keys_moved: censuses.and_then(|(first, last)| first.moves_until(last)),
             baseline: stats.periods.as_ref().map(Periods::baseline),
             actions,
+            ramp: experiment.rate_end.and_then(|end| Ramp::new(&series, options, end)),
             events: events(&stats, observations),
             series,
             audit,
@@ -274,11 +282,14 @@ impl Summary {
     }
 
     fn failures(&self, stats: &Stats, objectives: Objectives, miss_rate_max: Option<f64>) -> Vec<String> {
-        let sentence = |action: &ActionResult| {
-            let ActionResult { planned_seconds, command, .. } = action;
-            Some(format!("the action at {planned_seconds} s, `{command}`, {}", action.failure.as_ref()?))
-        };
-        let mut failures = Vec::from_iter(self.actions.iter().filter_map(sentence));
+        let late =
+            if stats.lateness.distorts_latency() { "; the load generator itself was late" } else { "" };
+        let mut failures = Vec::new();
+        for action in &self.actions {
+            let subject = action.subject();
+            failures.extend(action.failure.iter().map(|clause| format!("{subject} {clause}")));
+            failures.extend(action.exceeded_limits.iter().map(|clause| format!("{subject} {clause}{late}")));
+        }
         if let Some((rate, max)) = self.miss_rate.zip(miss_rate_max).filter(|(rate, max)| rate > max) {
             let (absent, reads) = (self.absent, self.reads);
             failures.push(format!(
@@ -327,8 +338,6 @@ impl Summary {
             }
             _ => {}
         }
-        let late =
-            if stats.lateness.distorts_latency() { "; the load generator itself was late" } else { "" };
         let max = objectives.p99_max.map(|max| max.as_secs_f64() * 1e3);
         if let Some(max) = max
             && self.ok == 0

@@ -14,7 +14,7 @@ use crate::options::Options;
 use crate::stats::{DueSecond, Stats, Tally};
 
 /// Values for one second of the schedule.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Default, Serialize)]
 pub struct SecondOf {
     /// Start of the second, in seconds from the first arrival.
     pub second: usize,

@@ -16,7 +16,7 @@ use ringway_topology::{
 use serde::Serialize;
 
 use crate::cli::{CommitArgs, PlanArgs, StatusArgs};
-use crate::commands::plan_requests::{self, RequestMoves};
+use crate::commands::plan_requests::{RequestLog, RequestMoves};
 use crate::commands::plan_table;
 use crate::commands::progress::{self, Goal};
 use crate::commands::status;
@@ -51,12 +51,12 @@ pub(crate) async fn run(args: &PlanArgs) -> Result<ExitCode, Failure> {
         show(args, &plan.map_err(Failure::bad_input)?, None)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let counts = args.keys.as_deref().map(plan_requests::read_counts).transpose()?;
+    let log = RequestLog::read(args)?;
     let mut admin = AdminClient::connect(&args.admin.admin).await?;
     let body = serde_json::to_string(&changes)?;
     let plan: PlanView = admin.change("/v1/plans", body, TIMEOUT).await?;
-    let requests = match &counts {
-        Some(counts) => Some(RequestMoves::of_plan(&mut admin, &plan, args.route.as_deref(), counts).await?),
+    let requests = match &log {
+        Some(log) => Some(RequestMoves::of_plan(&mut admin, &plan, args.route.as_deref(), log).await?),
         None => None,
     };
     show(args, &plan, requests.as_ref())?;

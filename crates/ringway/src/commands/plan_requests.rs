@@ -1,16 +1,17 @@
 //! `ringway plan --keys`: which share of real requests a change gives another backend.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use ringway_admin::api::{BriefExplanation, PoolsView};
+use ringway_admin::api::{BriefExplanation, KeyDecoding, KeyReadingView, PoolsView};
 use ringway_admin::client::{AdminClient, pool_in_use};
 use ringway_admin::percent_encode;
 use ringway_admin::plan::PlanView;
 use ringway_admin::text::table;
-use ringway_load::KeysFile;
+use ringway_load::{KeyLines, KeysFile};
 use serde::Serialize;
 
+use crate::cli::PlanArgs;
 use crate::commands::explain::batches;
 use crate::exit::Failure;
 
@@ -35,22 +36,51 @@ struct BackendRequests {
     after: Option<u64>,
 }
 
-/// The keys of a file as `ringway load` reads it, each with the number of its lines.
-pub(super) fn read_counts(path: &Path) -> Result<Vec<(String, u64)>, Failure> {
-    let file = KeysFile::parse(read_bytes(path)?).map_err(|problem| bad_file(path, &problem))?;
-    Ok(counts_of(path, &file))
+/// The file of `--keys`.
+pub(super) struct RequestLog<'a> {
+    path: &'a Path,
+    pub(super) bytes: Vec<u8>,
+    is_literal: bool,
 }
 
-pub(super) fn read_bytes(path: &Path) -> Result<Vec<u8>, Failure> {
-    KeysFile::read_bytes(path).map_err(|problem| bad_file(path, &problem))
-}
-
-/// Also warns of what is doubtful in the file.
-pub(super) fn counts_of(path: &Path, file: &KeysFile) -> Vec<(String, u64)> {
-    for note in &file.notes {
-        tracing::warn!("--keys {}: {note}", path.display());
+impl<'a> RequestLog<'a> {
+    pub(super) fn read(args: &'a PlanArgs) -> Result<Option<Self>, Failure> {
+        let Some(path) = args.keys.as_deref() else { return Ok(None) };
+        let bytes = KeysFile::read_bytes(path).map_err(|problem| bad_file(path, &problem))?;
+        Ok(Some(Self { path, bytes, is_literal: args.literal_keys }))
     }
-    file.counts()
+
+    /// Each key as these routes read it, with the number of its lines. Also warns of what is doubtful in the file.
+    ///
+    /// # Errors
+    /// Exit code 2 if the file is no list of keys, or if the routes would read different keys in it.
+    pub(super) fn counts<'r>(
+        &self,
+        routes: impl Iterator<Item = &'r KeyReadingView>,
+    ) -> Result<Vec<(String, u64)>, Failure> {
+        let mut forms = BTreeSet::from_iter(routes.map(|route| match route.decoding {
+            KeyDecoding::None => KeyLines::Plain,
+            KeyDecoding::Percent => KeyLines::OfPath,
+            KeyDecoding::Form => KeyLines::OfQuery,
+        }));
+        if self.is_literal {
+            forms = BTreeSet::from([KeyLines::Literal]);
+        }
+        let parse = |form| KeysFile::parse(self.bytes.clone(), form).map_err(|it| bad_file(self.path, &it));
+        let file = parse(forms.pop_last().unwrap_or(KeyLines::Plain))?;
+        let counts = file.counts();
+        for form in forms {
+            if parse(form)?.counts() != counts {
+                let problem = "the keys are percent-encoded, and the routes decode them in different ways; name one with \
+                               --route, or decode the file and add --literal-keys";
+                return Err(bad_file(self.path, problem));
+            }
+        }
+        for note in &file.notes {
+            tracing::warn!("--keys {}: {note}", self.path.display());
+        }
+        Ok(counts)
+    }
 }
 
 fn bad_file(path: &Path, problem: &str) -> Failure {
@@ -66,13 +96,19 @@ impl RequestMoves {
         admin: &mut AdminClient,
         plan: &PlanView,
         route: Option<&str>,
-        counts: &[(String, u64)],
+        log: &RequestLog<'_>,
     ) -> Result<Self, Failure> {
+        let view: PoolsView = admin.get("/v1/pools").await?;
+        let pool = planned_pool(&view, route)?;
+        let is_meant = |it: &&KeyReadingView| match route {
+            Some(name) => it.route == name,
+            None => it.pool.is_none() || it.pool == pool,
+        };
+        let counts = log.counts(view.key_readings.iter().filter(is_meant))?;
         let query = route.map(|name| format!("&route={}", percent_encode(name.as_bytes())));
         let path = format!("/v1/explain?brief=true{}", query.unwrap_or_default());
         let keys = Vec::from_iter(counts.iter().map(|(key, _)| percent_encode(key.as_bytes())));
         let mut counts = counts.iter().map(|(_, count)| *count);
-        let pool = planned_pool(admin, route).await?;
         let mut counter = RequestCounter::new(plan, pool).map_err(Failure::bad_input)?;
         for batch in batches(&keys) {
             let explanations: Vec<BriefExplanation> = admin.post(&path, batch.join("\n")).await?;
@@ -127,8 +163,7 @@ impl RequestMoves {
 }
 
 /// The pool that the plan is about; `None` for the backends outside pools. Refuses a route to another pool.
-async fn planned_pool(admin: &mut AdminClient, route: Option<&str>) -> Result<Option<String>, Failure> {
-    let view: PoolsView = admin.get("/v1/pools").await?;
+fn planned_pool(view: &PoolsView, route: Option<&str>) -> Result<Option<String>, Failure> {
     let planned = match view.pools.as_slice() {
         [pool] if view.only => Some(pool.name.clone()),
         _ => pool_in_use(),

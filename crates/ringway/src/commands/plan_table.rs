@@ -4,18 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use ringway_admin::api::{PoolsView, TableRowsView, TableView};
+use ringway_admin::api::{KeyReadingView, PoolsView, TableRowsView, TableView};
 use ringway_admin::client::AdminClient;
 use ringway_admin::text::table;
 use ringway_config::TableFile;
-use ringway_load::KeysFile;
+use ringway_load::{KeyLines, KeysFile};
 use ringway_proxy::{PoolByKey, RoutingOptions, TableOptions, TableSource, Unlisted};
 use ringway_table::moves::{Moves, place};
 use ringway_table::{Lookup, Rows, Table, Version, shown};
 use serde::Serialize;
 
 use crate::cli::PlanArgs;
-use crate::commands::plan_requests::{self, RequestMoves};
+use crate::commands::plan_requests::{RequestLog, RequestMoves};
 use crate::commands::{print, print_json};
 use crate::exit::Failure;
 
@@ -58,15 +58,17 @@ struct KeyMove {
 /// # Errors
 /// Exit code 2 if a file is wrong or there is no such table, 4 when the admin listener does not answer.
 pub(super) async fn run(args: &PlanArgs, new: &str) -> Result<ExitCode, Failure> {
-    let counts = args.keys.as_deref().map(read_counts).transpose()?;
+    let log = RequestLog::read(args)?;
     let mut admin = AdminClient::connect(&args.admin.admin).await?;
-    let PoolsView { pools, tables, .. } = admin.get("/v1/pools").await?;
+    let PoolsView { pools, tables, key_readings, .. } = admin.get("/v1/pools").await?;
     let pools: BTreeSet<String> = pools.into_iter().map(|pool| pool.name).collect();
     let (view, file) = find(&tables, new).map_err(Failure::bad_input)?;
     let TableView { name, lookup, .. } = view;
     if view.is_directory {
         return Err(Failure::bad_input(format!("`{name}` asks a directory, so it has no rows to compare")));
     }
+    let routes = key_readings.iter().filter(|route| route.table.as_ref() == Some(name));
+    let counts = log.map(|log| read_counts(&log, routes)).transpose()?;
     let old = rows_in_use(&mut admin, view).await?;
     let without_rows = without_rows(&mut admin, &tables, view).await?;
     let settings =
@@ -117,11 +119,13 @@ pub(super) async fn run(args: &PlanArgs, new: &str) -> Result<ExitCode, Failure>
 
 /// The keys of a file, each with the number of its lines. A table's keys are any bytes, so a file that `ringway load`
 /// refuses is taken as it is.
-fn read_counts(path: &Path) -> Result<BTreeMap<Vec<u8>, u64>, Failure> {
-    let bytes = plan_requests::read_bytes(path)?;
-    if let Ok(file) = KeysFile::parse(bytes.clone()) {
-        let counts = plan_requests::counts_of(path, &file);
-        return Ok(counts.into_iter().map(|(key, count)| (key.into_bytes(), count)).collect());
+fn read_counts<'r>(
+    log: &RequestLog<'_>,
+    routes: impl Iterator<Item = &'r KeyReadingView>,
+) -> Result<BTreeMap<Vec<u8>, u64>, Failure> {
+    let bytes = &log.bytes;
+    if KeysFile::parse(bytes.clone(), KeyLines::Literal).is_ok() {
+        return Ok(log.counts(routes)?.into_iter().map(|(key, count)| (key.into_bytes(), count)).collect());
     }
     let mut counts = BTreeMap::new();
     for key in bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).filter(|key| !key.is_empty()) {

@@ -35,8 +35,9 @@ pub(crate) struct LoadArgs {
     #[arg(long, help_heading = EXPERIMENT, value_name = "SETTING", requires = "scenario")]
     without: Vec<String>,
     /// Run a shell command at a time of the measurement: `5s='ringway drain n3'`. The report shows what it cost. If it
-    /// fails, the run fails. Repeatable.
-    #[arg(long, help_heading = EXPERIMENT, value_name = "TIME=COMMAND", value_parser = parse_action)]
+    /// fails, the run fails. An action may have a `name`, and the limits `p99`, `max_errors` and `steady_within`:
+    /// `'5s(p99=50ms, max_errors=0)=ringway drain n3'`. Repeatable.
+    #[arg(long, help_heading = EXPERIMENT, value_name = "TIME=COMMAND", value_parser = super::action::parse)]
     at: Vec<TimedAction>,
     /// Run a shell command before the load. A process that it starts with `&` ends with the run. Repeatable.
     #[arg(long, help_heading = EXPERIMENT, value_name = "COMMAND")]
@@ -90,7 +91,7 @@ pub(crate) struct LoadArgs {
     /// Requests per second, sent at even intervals even when responses are slow.
     #[arg(long, help_heading = LOAD, value_name = "PER_SECOND", default_value_t = 1_000.0)]
     rate: f64,
-    /// Change the rate linearly from --rate to this, during the measurement.
+    /// Change the rate linearly from --rate to this, during the measurement. The result names the highest rate that held.
     #[arg(long, help_heading = LOAD, value_name = "PER_SECOND")]
     ramp_to: Option<f64>,
     /// Length of the measurement, for example 30s, 500ms or 5m.
@@ -105,6 +106,10 @@ pub(crate) struct LoadArgs {
     /// A file with one key in each line (`-`: standard input). These keys are only read, unless a flag asks for writes.
     #[arg(long, help_heading = LOAD, value_name = "FILE", conflicts_with = "keys")]
     keys_file: Option<PathBuf>,
+    /// Take each line of --keys-file as it stands. Otherwise percent-encoded keys of a URL are decoded, and a heading and
+    /// comments are left out.
+    #[arg(long, help_heading = LOAD)]
+    literal_keys: bool,
     /// Send the keys of --keys-file line by line, repeats included, to keep the skew of a real log. After the last line,
     /// the file begins again.
     #[arg(long, help_heading = LOAD, conflicts_with_all = ["distribution", "workload"])]
@@ -143,7 +148,7 @@ pub(crate) struct LoadArgs {
     /// neither finds nor writes any value.
     #[arg(long, help_heading = VERDICT, value_name = "SHARE")]
     max_miss_rate: Option<f64>,
-    /// Exit with code 1 when the 99th percentile of the latency is above this.
+    /// Exit with code 1 when the 99th percentile of the whole run is above this.
     #[arg(long, help_heading = VERDICT, value_name = "TIME", value_parser = parse_latency)]
     p99: Option<Latency>,
 
@@ -165,6 +170,10 @@ pub(crate) struct LoadArgs {
     #[arg(conflicts_with_all = ["target", "scenario", "json", "at", "setup"])]
     #[arg(conflicts_with_all = ["audit", "max_error_rate", "max_miss_rate", "p99"])]
     pub(super) compare: Vec<PathBuf>,
+    /// With --compare: exit with code 1 when a figure is worse than in the first file by more than this share, like 0.25.
+    #[arg(long, help_heading = VERDICT, value_name = "SHARE", requires = "compare", value_parser = parse_share)]
+    #[arg(conflicts_with_all = ["target", "scenario"])]
+    pub(super) max_regression: Option<f64>,
 }
 
 /// The common options about admin listeners.
@@ -261,6 +270,7 @@ impl LoadArgs {
         experiment.scenario = self.scenario.filter(|file| !super::scenario::is_demo(file));
         experiment.keys_file = self.keys_file;
         experiment.keys_in_order = self.in_order;
+        experiment.literal_keys = self.literal_keys;
         experiment.rate_end = self.ramp_to;
         experiment.server_header = self.server_header;
         experiment.pool = access.pool;
@@ -353,12 +363,7 @@ fn parse_latency(text: &str) -> Result<Latency, String> {
     Ok(Latency { max: parse_duration(text)?, has_unit: text.ends_with(char::is_alphabetic) })
 }
 
-fn parse_action(text: &str) -> Result<TimedAction, String> {
-    // Without a time, the text before a `=` is a part of the command, which no message may quote.
-    let is_time = |time: &str| {
-        time.trim_start().starts_with(|c: char| c.is_ascii_digit() || c == '.') && !time.contains(['-', ':'])
-    };
-    let parts = text.split_once('=').filter(|(time, command)| is_time(time) && !command.trim().is_empty());
-    let (time, command) = parts.ok_or("write a time and a command, like 5s='ringway drain n3'")?;
-    Ok(TimedAction { at: parse_duration(time.trim())?, command: command.trim().to_owned() })
+fn parse_share(text: &str) -> Result<f64, String> {
+    let share = text.parse().ok().filter(|share: &f64| share.is_finite() && *share >= 0.0);
+    share.ok_or_else(|| "write a share, like 0.25 for a quarter".to_owned())
 }

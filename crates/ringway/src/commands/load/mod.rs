@@ -1,5 +1,6 @@
 //! `ringway load`: an open-loop load generator that checks consistency. See docs/guide/load-testing.md.
 
+mod action;
 mod args;
 pub(crate) mod scenario;
 mod text;
@@ -39,7 +40,7 @@ pub(crate) fn run(args: LoadArgs, access: AdminAccess) -> Result<ExitCode, Failu
         ));
     }
     if !args.compare.is_empty() {
-        return compare(&args.compare, report.as_ref());
+        return compare(&args.compare, args.max_regression, report.as_ref());
     }
     let body_file = args.body_file();
     let (options, experiment) = args.into_settings(access)?;
@@ -85,8 +86,15 @@ pub(crate) fn run(args: LoadArgs, access: AdminAccess) -> Result<ExitCode, Failu
     Ok(exit_code(summary.passed))
 }
 
-fn compare(files: &[PathBuf], report: Option<&OutputTarget>) -> Result<ExitCode, Failure> {
-    let comparison = Comparison::read(files).map_err(Failure::bad_input)?;
+fn compare(
+    files: &[PathBuf],
+    regression_max: Option<f64>,
+    report: Option<&OutputTarget>,
+) -> Result<ExitCode, Failure> {
+    let mut comparison = Comparison::read(files).map_err(Failure::bad_input)?;
+    if let Some(share_max) = regression_max {
+        comparison.limit_regressions(share_max);
+    }
     if let Some(output) = report {
         write(output, &comparison.html())?;
     }

@@ -14,7 +14,7 @@ use crate::exit::Failure;
 /// The scenario `demo`.
 const DEMO: &str = include_str!("demo.yaml");
 /// The flags that are no settings of an experiment.
-const NOT_SETTINGS: [&str; 5] = ["scenario", "without", "compare", "help", "version"];
+const NOT_SETTINGS: [&str; 6] = ["scenario", "without", "compare", "max-regression", "help", "version"];
 /// Flags that exclude each other. One on the command line also replaces the other one in the file.
 const ALTERNATIVES: [[&str; 2]; 6] = [
     ["keys", "keys-file"],
@@ -65,7 +65,7 @@ pub(super) fn is_demo(file: &Path) -> bool {
 fn flag(argument: &Arg) -> Option<Flag> {
     let name = argument.get_long().filter(|name| !NOT_SETTINGS.contains(name))?;
     let form = match (name, argument.get_action()) {
-        ("at", _) => FlagForm::Pairs("="),
+        ("at", _) => FlagForm::Actions,
         ("header", _) => FlagForm::Pairs(": "),
         (_, ArgAction::SetTrue) => FlagForm::Switch,
         (_, ArgAction::Append) => FlagForm::List,

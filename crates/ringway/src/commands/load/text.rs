@@ -97,6 +97,7 @@ pub(super) fn summary(summary: &Summary) -> String {
     let ramp = summary.options.rate_end.map(|end| format!(" --ramp-to {end}")).unwrap_or_default();
     let (reached, asked) = (summary.ok_per_second, summary.options.rate);
     let _ = writeln!(out, "rate: {reached:.1} successful requests/s (--rate {asked}{ramp})");
+    out.extend(summary.ramp.map(|ramp| format!("ramp: {ramp}\n")));
     match summary.failures.as_slice() {
         [] => out.push_str("ok\n"),
         failures => failures.iter().for_each(|failure| _ = writeln!(out, "NOT OK: {}", printable(failure))),
@@ -110,7 +111,8 @@ pub(super) fn comparison(comparison: &Comparison) -> String {
         heading[0].insert(0, '\n');
     }
     let notes = comparison.notes().into_iter().map(|note| format!("note: {}\n", printable(&note)));
-    table(&figures) + &String::from_iter(notes)
+    let regressions = comparison.regressions().iter().map(|it| format!("NOT OK: {}\n", printable(it)));
+    table(&figures) + &String::from_iter(notes.chain(regressions))
 }
 
 fn table(Table { head, rows }: &Table) -> String {

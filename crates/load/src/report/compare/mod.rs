@@ -1,5 +1,7 @@
 //! Several runs side by side, from their JSON files.
 
+mod regression;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::fs::File;
@@ -31,6 +33,8 @@ const FILE_BYTES_MAX: u64 = 1 << 30;
 #[derive(Debug)]
 pub struct Comparison {
     runs: Vec<(String, SavedRun)>,
+    /// A sentence for each figure that is too much worse than in the first run.
+    regressions: Vec<String>,
 }
 
 /// A file cannot be compared. The text names it, and says why.
@@ -40,6 +44,7 @@ pub struct CompareError(String);
 
 /// The fields of a [`Summary`](crate::Summary) that are compared. Those that earlier releases lack are optional.
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(Default))]
 struct SavedRun {
     passed: bool,
     failures: Vec<String>,
@@ -94,13 +99,29 @@ impl Comparison {
             let run = SavedRun::read(file).map_err(|it| CompareError(format!("{}: {it}", file.display())))?;
             Ok((one_line(&name.to_string_lossy()), run))
         };
-        Ok(Self { runs: files.iter().map(run).collect::<Result<_, _>>()? })
+        Ok(Self { runs: files.iter().map(run).collect::<Result<_, _>>()?, regressions: Vec::new() })
     }
 
-    /// Whether every run has passed.
+    /// Takes the first run as the baseline. Another run fails if one of its figures is worse by more than this share.
+    pub fn limit_regressions(&mut self, share_max: f64) {
+        let Some(((baseline_name, baseline), others)) = self.runs.split_first() else { return };
+        for (name, run) in others {
+            let clauses = regression::find(baseline, run, share_max);
+            let sentence = |clause| format!("{name} is worse than {baseline_name}: {clause}");
+            self.regressions.extend(clauses.into_iter().map(sentence));
+        }
+    }
+
+    /// What [`Self::limit_regressions`] has found, one sentence each.
+    #[must_use]
+    pub fn regressions(&self) -> &[String] {
+        &self.regressions
+    }
+
+    /// Whether every run has passed, and none has regressed.
     #[must_use]
     pub fn passed(&self) -> bool {
-        self.runs.iter().all(|(_, run)| run.passed)
+        self.regressions.is_empty() && self.runs.iter().all(|(_, run)| run.passed)
     }
 
     /// The figures, with a column for each run.
@@ -196,6 +217,7 @@ impl Comparison {
             let _ = write!(out, "<b>{}</b> {} ", escape(name), escape(&targets));
         }
         out.push_str("</p></header>\n");
+        page::list(&mut out, "bad", &self.regressions);
         page::list(&mut out, "note", &self.notes());
         page::table(&mut out, "Results", &self.table());
         let seconds = self.runs.iter().map(|(_, run)| run.measured().len()).max().unwrap_or(0);
