@@ -51,6 +51,7 @@ mod overview;
 mod page;
 mod pools;
 mod public_names;
+mod rebalance_metrics;
 mod redis;
 mod reload;
 mod replicas;

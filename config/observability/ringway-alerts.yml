@@ -246,6 +246,38 @@ groups:
             Type `ringway status`, which says what the moves wait for. `ringway activate {{ $labels.node }}` takes the
             drain back.
 
+      # A map that is changing differs between two scrapes, so only maps that stand still are compared.
+      - alert: RingwayMapsDiffer
+        expr: >-
+          count by (cluster, pool, zone) (count_values by (cluster, pool, zone) ("digest", ringway_map_digest)) > 1
+          unless on (cluster, pool) changes(ringway_map_digest[2m]) > 0
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: >-
+            The processes have {{ $value }} different maps{{ with $labels.pool }} of the pool {{ . }}{{ end }},
+            so they may send one key to different backends
+          next: >-
+            ringway_map_digest shows which processes differ. Compare `ringway status` at two of them: their lists,
+            their placement settings and their commits must be the same.
+
+      # One large partition takes long, so copied bytes count as progress, too.
+      - alert: RingwayMoveStandsStill
+        expr: >-
+          max by (cluster, pool) (ringway_move_remaining_partitions) > 0
+          unless on (cluster, pool) (
+            changes(ringway_move_remaining_partitions[10m]) > 0 or changes(ringway_move_remaining_values[10m]) > 0
+            or rate(ringway_handoff_bytes_total[10m]) > 0 or rate(ringway_backend_copied_bytes_total[10m]) > 0
+            or changes(ringway_redis_move_percent[10m]) > 0 or changes(ringway_redis_move_copied_bytes[10m]) > 0
+            or ringway_moves_paused == 1)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            {{ $value }} partitions{{ with $labels.pool }} of the pool {{ . }}{{ end }} have yet to move, and nothing
+            moves
+          next: Type `ringway status`, which says what the move waits for.
+
       - alert: RingwayMovesPaused
         expr: max by (cluster) (ringway_moves_paused) == 1
         for: 45m

@@ -17,7 +17,8 @@ use super::{Client, finish, now};
 const MINUTES: u32 = 60;
 
 /// These fire beside most other alerts, so a test that expects one of those need not name them.
-const ANY_FINDING: [&str; 2] = ["RingwayProblemLasts", "RingwayWarningLasts"];
+const ANY_FINDING: [&str; 4] =
+    ["RingwayProblemLasts", "RingwayWarningLasts", "RingwayMoveStandsStill", "RingwayMapsDiffer"];
 
 /// The file with this name in config/observability/.
 pub fn shipped(name: &str) -> PathBuf {

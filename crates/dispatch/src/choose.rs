@@ -13,6 +13,7 @@ use ringway_topology::{Epoch, Map, NodeEntry, NodeIndex, Ownership, Partition};
 
 use crate::detour;
 use crate::dispatcher::Dispatcher;
+use crate::metrics::Diversion;
 use crate::nodes::Node;
 use crate::pool::Pool;
 use crate::request::RoutedRequest;
@@ -36,6 +37,8 @@ pub struct AttemptTarget {
     pub others_left: bool,
     /// `node` is not the owner at `position`, and has to forward the request to it.
     pub is_detour: bool,
+    /// Why `node` is not the backend that owns the key. `None` if it is, and for a read that any owner may serve.
+    pub diversion: Option<Diversion>,
 }
 
 /// What one worker knows of a pool's backends.
@@ -90,6 +93,14 @@ pub fn choose(dispatcher: &Dispatcher, request: &mut RoutedRequest<'_>) -> Resul
             replica.or_else(|| detour::forwarder(dispatcher, request, chooser.kind, &node, health));
         let is_detour = forwarder.is_some();
         request.progress.pick_reason = Some(if is_detour { PickReason::Detour } else { why });
+        let diversion = match why {
+            _ if is_detour => Some(Diversion::Detour),
+            PickReason::Primary => None,
+            _ if request.progress.is_keyless || map.owners(request.partition).primary() == Some(index) => {
+                None
+            }
+            _ => diversion_of(why),
+        };
         let map_epoch = map.epoch(request.partition);
         Ok(AttemptTarget {
             node: forwarder.unwrap_or(node),
@@ -100,8 +111,25 @@ pub fn choose(dispatcher: &Dispatcher, request: &mut RoutedRequest<'_>) -> Resul
             claimed,
             others_left: chooser.has_alternative(position),
             is_detour,
+            diversion,
         })
     })
+}
+
+/// What the choice of another backend than the primary counts as.
+fn diversion_of(why: PickReason) -> Option<Diversion> {
+    match why {
+        PickReason::NextOwner | PickReason::StandIn => Some(Diversion::Failover),
+        PickReason::Detour => Some(Diversion::Detour),
+        PickReason::Interim => Some(Diversion::SlowStart),
+        PickReason::StickyCookie | PickReason::Room => Some(Diversion::Session),
+        PickReason::Spread | PickReason::Busy => Some(Diversion::Load),
+        PickReason::Primary
+        | PickReason::LooksDead
+        | PickReason::LeastOutstanding
+        | PickReason::OnlyOwner
+        | PickReason::LeastConnections => None,
+    }
 }
 
 impl RoutedRequest<'_> {

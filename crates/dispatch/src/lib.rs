@@ -89,7 +89,8 @@ pub use queue::Place;
 pub use ramp::SharedRamp;
 pub use recent::RecentMap;
 pub use record::{
-    AttemptFailure, NodeRefusal, ResponseKind, record_answer, record_failure, record_open_answer,
+    AttemptFailure, NodeRefusal, ResponseKind, record_answer, record_diversion, record_failure,
+    record_open_answer,
 };
 pub use request::{NamedAffinity, PreferredServer, RequestLimits, RequestProgress, RoutedRequest};
 pub use time_limits::within_limits;

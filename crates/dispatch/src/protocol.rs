@@ -23,6 +23,11 @@ pub trait PoolProtocol: Send + Sync {
         Vec::new()
     }
 
+    /// The number of partitions whose keys the protocol has yet to move. At least 1 until a move has ended.
+    fn partitions_to_move(&self) -> u64 {
+        0
+    }
+
     /// The memory that a backend reports. `None` if it reports none.
     fn memory(&self, _backend: &NodeId) -> Option<BackendMemory> {
         None

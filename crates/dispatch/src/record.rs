@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ringway_net::clock;
+use ringway_route::candidates::Side;
 use ringway_route::health::{BackendHealth, Failure};
 use ringway_route::{AttemptOutcome, HealthView, PickReason, Reason};
 
@@ -10,7 +11,8 @@ use crate::choose::AttemptTarget;
 use crate::detour::{self, Detour};
 use crate::dispatcher::Dispatcher;
 use crate::hints::NodeClaim;
-use crate::metrics::{Misdirected, StatusClass};
+
+use crate::metrics::{Diversion, Misdirected, StatusClass};
 use crate::nodes::Node;
 use crate::request::RoutedRequest;
 
@@ -92,6 +94,18 @@ pub fn record_answer(
             let failure = Failure::ErrorStatus { key: request.progress.key_hash() };
             request.pool.nodes.blame(node, failure);
         }
+    }
+}
+
+/// Counts a response, if it comes from another backend than the owner of the key.
+#[inline]
+pub fn record_diversion(target: &AttemptTarget, side: Side) {
+    let diversion = match side {
+        Side::Own => target.diversion,
+        Side::Backup => Some(Diversion::Backup),
+    };
+    if let Some(cause) = diversion {
+        target.node.metrics.diversion(cause);
     }
 }
 

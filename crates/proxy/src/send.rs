@@ -10,7 +10,7 @@ use http::{Response, StatusCode};
 use ringway_dispatch::AttemptFailure::{self, Blameless, Lost, NotSent, RequestFailed};
 use ringway_dispatch::{
     AdmittedAttempt, AttemptTarget, Node, RequestKind, ResponseKind, Upload, admit, debug_log, record_answer,
-    record_failure, record_open_answer, within_limits,
+    record_diversion, record_failure, record_open_answer, within_limits,
 };
 use ringway_http::body::ClientState;
 use ringway_http::upstream::{Fallback, LOSS_DELAY, Resend, UpstreamBody};
@@ -23,7 +23,7 @@ use crate::forward::{AttemptState, forward};
 use crate::forward_multiplexed::choose_lane;
 use crate::headers::{RINGWAY_EPOCH, RINGWAY_OUTCOME};
 use crate::router_core::RouterCore;
-use crate::{ReadConsistency, headers, table};
+use crate::{ReadConsistency, headers, other_server, table};
 
 /// The default of `upstream.head_timeout`.
 const PATIENT_ATTEMPT_MIN: Duration = Duration::from_secs(15);
@@ -237,6 +237,7 @@ fn record_response(
     slot: &mut Option<Response<UpstreamBody>>,
 ) -> AttemptOutcome {
     let (dispatcher, routed) = (&core.dispatcher, &exchange.routed);
+    record_diversion(target, other_server::side(exchange));
     let Some(response) = slot.as_ref().filter(|response| !exchange.ends_with_status(response)) else {
         record_open_answer(dispatcher, routed, target);
         return AttemptOutcome::Answered;

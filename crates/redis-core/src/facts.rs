@@ -53,6 +53,8 @@ pub struct Facts {
 pub struct MoveFacts {
     /// Each pair of servers counts the same.
     pub percent: u8,
+    /// The partitions with keys that have yet to get their new server.
+    pub partitions_left: u32,
     /// A key counts each time that it is copied.
     pub copied_keys: u64,
     /// The size of the dumps of these keys.

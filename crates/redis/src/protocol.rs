@@ -25,6 +25,10 @@ impl PoolProtocol for Service {
         crate::reads::notes(&self.shared)
     }
 
+    fn partitions_to_move(&self) -> u64 {
+        self.moving().map_or(0, |facts| facts.partitions_left.max(1).into())
+    }
+
     fn memory(&self, backend: &NodeId) -> Option<BackendMemory> {
         let ServerMemory { used_bytes, max_bytes } = *self.shared.memory.borrow().get(backend)?;
         Some(BackendMemory { used_bytes, max_bytes })

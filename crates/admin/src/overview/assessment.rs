@@ -119,7 +119,7 @@ pub(super) fn process_findings(pool: &AdminState) -> Vec<Finding> {
     assess(&process).diagnosis.own.into_iter().filter(concerns_pool).collect()
 }
 
-fn map_view(state: &AdminState, map: &Arc<Map>, view: &ClusterView) -> Arc<MapView> {
+pub(super) fn map_view(state: &AdminState, map: &Arc<Map>, view: &ClusterView) -> Arc<MapView> {
     let impaired = view.members.iter().filter_map(|member| Some((member.id.clone(), member.impairment?)));
     let impairments: Vec<_> = impaired.collect();
     let mut cache = state.overview.map.lock().unwrap_or_else(PoisonError::into_inner);

@@ -8,6 +8,7 @@
 mod assessment;
 mod history;
 mod owners;
+mod rebalance;
 mod recorder;
 mod view;
 pub(super) mod zones;
@@ -108,6 +109,8 @@ struct Reports {
     unserved_once: Vec<u32>,
     /// Nodes with copies that lacked committed writes in the last two rounds.
     lagging: Vec<String>,
+    /// The sum of the last round. Unlike `last`, it stays until the next scrape.
+    bytes_to_copy: u64,
 }
 
 impl Overview {
@@ -144,6 +147,11 @@ impl Overview {
     pub(super) fn awaited(&self) -> Vec<AwaitedView> {
         self.keep_reports_coming();
         self.reports().last.as_ref().map(NodeReports::awaited).unwrap_or_default()
+    }
+
+    /// The bytes that the nodes had yet to copy at the last round of reports that any client has caused.
+    fn bytes_to_copy(&self) -> u64 {
+        self.reports().bytes_to_copy
     }
 
     /// Makes [`watch`] ask the nodes for their reports for some more time. Returns the present step.
@@ -336,6 +344,7 @@ impl Reports {
         let lagged_before = self.last.as_ref().map(NodeReports::lagging_copies).unwrap_or_default();
         let lagging = reports.lagging_copies().into_keys().filter(|id| lagged_before.contains_key(id));
         self.lagging = lagging.map(str::to_owned).collect();
+        self.bytes_to_copy = reports.by_node.values().map(|report| report.bytes_to_copy).sum();
         self.last = Some(reports);
         self.next_step = Some(next_step);
     }

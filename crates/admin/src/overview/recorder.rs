@@ -350,11 +350,12 @@ const METRICS: &[Metric<Vec<Scraped>>] = &[
     ),
 ];
 
-/// Registers the metrics of the diagnosis.
+/// Registers the metrics of the diagnosis, and those of the rebalance.
 ///
 /// # Errors
 /// They are already registered.
 pub(crate) fn observe(metrics: &Metrics, process: Weak<AdminState>) -> Result<(), RegisterError> {
+    super::rebalance::observe(metrics, Weak::clone(&process))?;
     let scrape = |pool: &str, state: &AdminState| {
         let hot = Some(hot::view(&(state.sources.key_rates)(), &state.sources.snapshot.load()));
         let past = state.overview.past();

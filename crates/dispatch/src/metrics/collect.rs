@@ -11,7 +11,7 @@ use super::declare::number;
 use super::queue::QueueCells;
 use super::routes::{NO_ROUTE, RouteCells};
 use super::worker::{
-    ClaimHint, EJECTED_FAILING, LayerFailure, Misdirected, NodeCells, RequestClass, StatusClass,
+    ClaimHint, Diversion, EJECTED_FAILING, LayerFailure, Misdirected, NodeCells, RequestClass, StatusClass,
     UnknownOutcome, WorkerCells,
 };
 use super::{Durations, Metric, Metrics, MetricsState, RegisterError, Series};
@@ -146,6 +146,11 @@ const METRICS: &[Metric<Scrape>] = &[
         "upstream_answers_total",
         "Responses from backends, by backend and status class.",
         Scrape::upstream_answers,
+    ),
+    Metric::counter(
+        "requests_diverted_total",
+        "Responses from another backend than the owner of the key, by that backend and the cause: failover, backup, detour, slow_start, session or load.",
+        Scrape::diversions,
     ),
     Metric::counter(
         "upstream_failures_total",
@@ -324,6 +329,20 @@ impl Scrape {
             Series::of_durations(Durations::sum_of(cells.iter().map(|cells| &cells.duration))).node(node)
         });
         series.collect()
+    }
+
+    /// The series of failover exists from the start, so that a rate shows its first requests.
+    fn diversions(&self) -> Vec<Series> {
+        let mut all = Vec::new();
+        for (node, cells) in &self.nodes {
+            for cause in Diversion::ALL {
+                let sum: u64 = cells.iter().map(|cells| cells.diversions[cause.index()].value()).sum();
+                if sum > 0 || *cause == Diversion::Failover {
+                    all.push(Series::of_count(sum).node(node).label("cause", cause.text()));
+                }
+            }
+        }
+        all
     }
 
     fn upstream_answers(&self) -> Vec<Series> {

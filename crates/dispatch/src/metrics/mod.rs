@@ -33,8 +33,8 @@ pub use traffic::{
     CauseTraffic, ClassCounts, Handshakes, LostLogLines, NodeTraffic, RouteTraffic, TrafficTotals,
 };
 pub use worker::{
-    ClaimHint, HoldGuard, LayerFailure, Misdirected, NodeMetrics, RequestClass, RouteLabel, RouteMetrics,
-    StatusClass, UnknownOutcome, UpstreamConnectionGuard, WorkerMetrics,
+    ClaimHint, Diversion, HoldGuard, LayerFailure, Misdirected, NodeMetrics, RequestClass, RouteLabel,
+    RouteMetrics, StatusClass, UnknownOutcome, UpstreamConnectionGuard, WorkerMetrics,
 };
 
 use worker::{NamedCounters, WorkerCells};

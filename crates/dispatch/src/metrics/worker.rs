@@ -113,6 +113,24 @@ label! {
     }
 }
 
+label! {
+    /// Why a request has gone to another backend than the owner of its key.
+    Diversion {
+        /// The owner is down, or has failed the request.
+        Failover = "failover",
+        /// The route's `backup` pool serves the request.
+        Backup = "backup",
+        /// Another node forwards the request to the primary.
+        Detour = "detour",
+        /// The former backend keeps the key until its turn to move.
+        SlowStart = "slow_start",
+        /// The sticky cookie names the backend, or it has the key's open connections.
+        Session = "session",
+        /// `spread` or `busy` has chosen the backend.
+        Load = "load",
+    }
+}
+
 /// A route's position in the names that were passed to [`super::Metrics::new`]. [`RouteLabel::NONE`] if no route
 /// matched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -211,6 +229,8 @@ pub(crate) struct NodeCells {
     pub(crate) broken_errors: Counter,
     /// The part of the 4xx in `answers` that told the router to ask again, or elsewhere.
     pub(crate) turned_away: Counter,
+    /// The responses to requests for keys that another backend owns.
+    pub(crate) diversions: PerLabel<{ Diversion::COUNT }>,
     pub(crate) failures: Counter,
     /// Why the last attempt without a response has failed.
     pub(crate) last_failure: Mutex<&'static str>,
@@ -482,6 +502,11 @@ impl NodeMetrics {
     /// Marks a response that was counted as one that no client gets: the router asks again, or elsewhere.
     pub(crate) fn turned_away(&self) {
         self.0.turned_away.increment();
+    }
+
+    /// Counts a response to a request for a key that another backend owns.
+    pub(crate) fn diversion(&self, cause: Diversion) {
+        self.0.diversions[cause.index()].increment();
     }
 
     /// Notes why an attempt got no response, for the diagnosis.

@@ -145,6 +145,20 @@ impl Plan {
         partitions
     }
 
+    /// The number of partitions that have yet to switch, of all pairs. If partitions do not decide the pair, each one may
+    /// have keys of the last pair, so all count until the end.
+    pub(crate) fn partitions_left(&self, state: &Move) -> u32 {
+        if !self.is_by_partition || self.kind == Kind::Sweep {
+            return self.all_partitions().end;
+        }
+        let reached = (self.pair_of(state), state.boundary);
+        let is_left = |partition: &u32| {
+            let pair = self.owners([*partition; 2]);
+            pair[0] != pair[1] && ((pair, *partition) < reached) == state.is_reversed
+        };
+        self.all_partitions().filter(is_left).count() as u32
+    }
+
     /// The range next to the boundary that has this many pending partitions, or all. `None` if none is pending.
     pub(super) fn next_range(&self, state: &Move, count: usize) -> Option<Range<u32>> {
         let last = *self.pending(state).iter().take(count).next_back()?;

@@ -347,6 +347,7 @@ impl Supervisor {
         };
         Some(MoveFacts {
             percent: ((100 * done + usize::from(of_pair)) / pairs.max(1)) as u8,
+            partitions_left: plan.partitions_left(state),
             copied_keys: progress.copied_keys,
             copied_bytes: progress.copied_bytes,
             longest_hold: Duration::from_millis(progress.longest_hold_ms),
