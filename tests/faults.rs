@@ -476,6 +476,8 @@ fn paused_moves_and_a_draining_storage_node_are_reported() {
     let words = ["warning: n4 is being drained", "`ringway activate n4`"];
     assert_named(admin, &words, &["n4 is being drained", "`ringway activate n4`"]);
     assert_event(admin, &["n4 is being drained"]);
+    let status = String::from_utf8(run(&["status", "--json", "--admin", admin]).stdout).unwrap();
+    assert!(!status.contains("n4 is drained"), "no headline invites to switch n4 off: {status}");
     let expected = ["RingwayMovesPaused", "RingwayNodeDraining"];
     Targets(&[("proxy", admin)]).assert_alerts(&expected, wait);
 }

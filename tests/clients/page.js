@@ -101,6 +101,17 @@ async function useCluster(browser, { admin, proxy, nodes }) {
   assert.equal(await page.locator('img').count(), 0);
   say('ok: a key with markup is shown as typed');
 
+  const answerTo = async (text) => {
+    await page.fill('#q', text);
+    await page.click('#ask button');
+    await page.waitForSelector(`#answer code:text-is("${text}")`);
+    return page.textContent('#answer ol');
+  };
+  assert.equal(await answerTo('http://shop.example/kv/ann%40x?a=1'), await answerTo('ann@x'));
+  say('ok: a URL is explained by the key that its route finds');
+  let keyOfN4 = 0;
+  while (!(await answerTo('k' + keyOfN4)).startsWith('n4')) keyOfN4++;
+
   const link = page.locator('#rows button.link').first();
   // On a busy machine, a node may look down for a moment. The rows then change places, and the click misses.
   for (let i = 0; i < 10 && !await page.locator('dialog[open]').count(); i++) {
@@ -137,7 +148,10 @@ async function useCluster(browser, { admin, proxy, nodes }) {
   await page.fill('#find', '');
   await page.waitForSelector('#rows tr[data-k=n4] >> text=drained');
   await title(page, /^All is well/);
+  await page.waitForSelector('#why >> text=n4 is drained, and has no copies left. You may switch it off.');
   say('ok: n4 was found, planned and drained by keyboard alone');
+  await page.waitForFunction(() => !document.querySelector('#answer ol').textContent.includes('n4'));
+  say('ok: the explanation of a key follows the drain of its primary');
 
   process.kill(nodes.n2, 'SIGKILL');
   await title(page, /^n2 is down\. Everything is served\./);
@@ -238,6 +252,16 @@ async function usePools(browser, { admin }) {
   await explain('h2', '→ web → web-1');
   await checkAccess(page, 'several pools');
   await checkPhone(page, 'several pools');
+
+  await page.fill('#pool-find', 'down');
+  await page.click('#pool-rows a:text-is("chat-2")');
+  await page.waitForSelector('dialog[open] >> text=chat-2: down');
+  await page.goBack();
+  await page.waitForFunction(() => document.querySelector('#pool-rows').children.length > 0);
+  const isSearched = await page.inputValue('#pool-find') !== '';
+  const hasRows = (count) => document.querySelector('#pool-rows').children.length === count;
+  await page.waitForFunction(hasRows, isSearched ? 2 : 6);
+  say('ok: a backend links to its dialogue, and the table agrees with the search box on the way back');
 
   await page.click('#pool-rows a:text-is("chat")');
   await title(page, /^chat-2 refuses connections\./);
@@ -392,15 +416,28 @@ async function unusualAnswers(browser, document) {
   await title(page, /^Please sign in/);
   await checkAccess(page, 'a login');
   token = 'secret';
-  await page.fill('#token', 'wrong');
-  await page.keyboard.press('Enter');
-  await title(page, /^This is not the right token/);
+  for (const wrong of ['“secret”', 'wrong']) {
+    await page.fill('#token', wrong);
+    await page.keyboard.press('Enter');
+    await title(page, /^This is not the right token/);
+    await page.waitForTimeout(NEW_BUTTON_MS);
+  }
   await page.fill('#token', 'secret');
   await page.keyboard.press('Enter');
   await title(page, /is down/);
   assert.ok(!page.url().includes('secret'));
+  await page.reload();
+  await title(page, /is down/);
   delete answers['/v1/overview'];
-  say('ok: a token is asked for, and kept out of the address');
+  say('ok: a token is asked for, outlasts a reload, and is kept out of the address');
+
+  answers['/v1/pause'] = () => [409, { reason: 'refused', detail: 'no quorum for a pause' }];
+  await page.click('#pause button');
+  await page.waitForSelector('#flow >> text=No quorum for a pause.');
+  await page.waitForTimeout(2500);
+  assert.match(await page.innerText('#flow'), /No quorum for a pause/);
+  assert.ok(await page.evaluate(() => document.activeElement.matches('#pause button')));
+  say('ok: the error of an order stays, and so does the focus');
 
   const row = `#rows tr[data-k="${idOf(0)}"] button.link`;
   const receiver = { id: idOf(1), copies_gained: 12, copies_before: 5, copies_after: 17, peak_bytes: 4096 };
@@ -431,6 +468,7 @@ async function unusualAnswers(browser, document) {
   await press(row);
   await press('[data-do=preview]');
   await page.waitForSelector(`text=${idOf(2)} is down, and would have to take 9 copies.`);
+  await page.waitForSelector(`text=not before ${idOf(2)} is back`);
   assert.ok(await page.isDisabled('[data-do=commit]'));
   await press('#node [data-do=close]');
   say('ok: a plan is committed only as it was shown, and refusals are quoted');

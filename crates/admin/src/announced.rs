@@ -132,7 +132,8 @@ pub(crate) fn findings(view: &ClusterView, map: &MapView) -> Vec<Finding> {
             ),
             _ => return None,
         };
-        Some(Finding::warning(code, Subject::Backend(id.to_string()), fault, remedy))
+        let finding = Finding::warning(code, Subject::Backend(id.to_string()), fault, remedy);
+        Some(if code == Code::Drained { finding.with_headline(format!("{id} is evicted")) } else { finding })
     };
     all.iter().filter_map(finding).collect()
 }

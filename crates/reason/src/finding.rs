@@ -34,6 +34,8 @@ pub struct Clues {
     pub suspects: Vec<String>,
     /// The fault without its explanation, for a place that has named the cause.
     pub brief: Option<String>,
+    /// Replaces the headline of the code.
+    pub headline: Option<String>,
     /// What all clients of the pool get, if no other finding says so.
     pub impact: Option<String>,
     /// Most requests fail or are refused at present. Other findings about requests may have outlasted their cause.
@@ -388,6 +390,13 @@ impl Finding {
         self
     }
 
+    /// The same finding, with [`Clues::headline`].
+    #[must_use]
+    pub fn with_headline(mut self, headline: String) -> Self {
+        self.clues.headline = Some(headline);
+        self
+    }
+
     /// The same finding, without a next step.
     #[must_use]
     pub fn without_remedy(self) -> Self {
@@ -397,8 +406,11 @@ impl Finding {
     /// A few words that say what is wrong, without figures.
     #[must_use]
     pub fn headline(&self) -> String {
-        let (headline, subject) = (self.code.headline(), &self.subject);
-        let name = match subject {
+        if let Some(headline) = &self.clues.headline {
+            return headline.clone();
+        }
+        let headline = self.code.headline();
+        let name = match &self.subject {
             Subject::Backend(name) => name.clone(),
             Subject::Route(name) => format!("route {name}"),
             Subject::Table(name) => format!("table {name}"),

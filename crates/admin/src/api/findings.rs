@@ -127,7 +127,8 @@ impl FindingView {
 impl From<&Finding> for FindingView {
     fn from(finding: &Finding) -> Self {
         let Finding { code, subject, fault, remedy, digest, clues, .. } = finding.clone();
-        let Clues { failure, reason, because, suspects, brief, impact, is_ongoing_outage } = *clues;
+        let Clues { failure, reason, because, suspects, brief, impact, is_ongoing_outage, headline: _ } =
+            *clues;
         let mut view = Self {
             fault,
             next: remedy,
@@ -176,15 +177,26 @@ impl From<&FindingView> for Finding {
         let failure = view.failure.as_deref().and_then(Failure::of_label);
         let subject = node.map(Subject::Backend).or(route.map(Subject::Route));
         let subject = subject.or(table.map(Subject::Table)).or(cause.map(Subject::Cause));
-        Self {
+        let finding = Self {
             code: Code::of_label(&view.code),
             severity: if view.is_problem() { Severity::Problem } else { Severity::Warning },
             subject: subject.unwrap_or(Subject::Pool),
             fault,
             remedy: next,
-            clues: Box::new(Clues { failure, reason, because, suspects, brief, impact, is_ongoing_outage }),
+            clues: Box::new(Clues {
+                headline: None,
+                failure,
+                reason,
+                because,
+                suspects,
+                brief,
+                impact,
+                is_ongoing_outage,
+            }),
             digest,
-        }
+        };
+        let has_own_headline = !view.title.is_empty() && view.title != finding.headline();
+        if has_own_headline { finding.with_headline(view.title.clone()) } else { finding }
     }
 }
 

@@ -212,7 +212,7 @@ fn drained_node(node: &NodeView, view: &ClusterView) -> Option<Finding> {
     }
     let (fault, remedy) = match (node.phase.as_str(), view.backends.is_some()) {
         ("leaving", true) if view.servers.is_some() && node.owned > 0 => (
-            format!("{id} is drained, and still has its keys"),
+            format!("{id} is being drained, and still has its keys"),
             format!("keep it running until they have moved; `ringway activate {id}` takes the drain back"),
         ),
         ("leaving", true) if view.servers.is_some() => (
@@ -235,7 +235,10 @@ fn drained_node(node: &NodeView, view: &ClusterView) -> Option<Finding> {
         ),
         _ => return None,
     };
-    Some(Finding::warning(Code::Drained, Subject::Backend(id.clone()), fault, remedy))
+    let finding = Finding::warning(Code::Drained, Subject::Backend(id.clone()), fault, remedy);
+    // An operator who reads "is drained" switches the backend off.
+    let has_keys = view.backends.is_none() || node.owned > 0;
+    Some(if has_keys { finding.with_headline(format!("{id} is being drained")) } else { finding })
 }
 
 /// The warnings about backends whose host names do not resolve: those that are left out, and those that a restart would

@@ -14,13 +14,22 @@ const ROOT = location.pathname.replace(/pools\/[^/]+\/$/, ''), IS_POOL_PAGE = RO
 const NONE = 0xffff;
 
 /* The last answers. `heard` is the time of the last successful update. `trouble` is the last error since then, and
-   `silentSince` the start of the first update since then. `token` is what the user typed. `process` is the
+   `silentSince` the start of the first update since then. `process` is the
    answer of `/v1/pools`, which also serves as the `overview` of a process that has only pools, and several. */
-const known = { heard: 0, trouble: null, silentSince: 0, token: '', hasStopped: false };
+const known = { heard: 0, trouble: null, silentSince: 0, hasStopped: false };
 function forget() {
   Object.assign(known, { overview: null, table: null, members: [], events: [], groups: [], next: 0 });
 }
 forget();
+
+/* The token lasts as long as the tab. A browser that forbids storage keeps it until the page is left. */
+const tokens = (() => {
+  try {
+    return sessionStorage;
+  } catch {
+    return {};
+  }
+})();
 
 /* An answer that is an error. `reason`, `detail` and `next` come from the listener. */
 class Refusal extends Error {
@@ -40,7 +49,10 @@ function errorText(error) {
 /* Sends a request to the listener, and returns the JSON of the answer. A request with a body, or with `order`, is a
    POST. */
 async function ask(path, { body, order = false, wait = ANSWER_MS } = {}) {
-  const headers = known.token ? { Authorization: 'Bearer ' + known.token } : {};
+  const token = tokens.ringwayToken;
+  // `fetch` refuses such a header, as it would a request that gets no answer.
+  if (token && /[^ -~]/.test(token)) throw new Refusal(401, { reason: 'wrong_token' });
+  const headers = token ? { Authorization: 'Bearer ' + token } : {};
   const isPost = order || body !== undefined;
   if (isPost) Object.assign(headers, { 'Ringway-Admin': '1', 'Content-Type': 'application/json' });
   const answer = await fetch(path, {

@@ -56,7 +56,8 @@ function withWords(node) {
   const { state, phase, owned, level } = node, isFaulty = state === 'errors';
   const leaving = phase !== 'active' && (owned ? 'leaving' : phase === 'evicted' ? 'evicted' : 'drained');
   const words = [STATE_WORDS[state] || state, leaving, IMPAIRED_WORDS[node.impaired], node.slow && 'slow',
-    node.hot && 'hot', node.warming != null && `warming, ${node.warming} %`];
+    node.hot && 'hot', isMemoryHigh(node) && `memory ${percent(node.memory_bytes / node.memory_max_bytes)} full`,
+    node.warming != null && `warming, ${node.warming} %`];
   return { ...node, level: LEVELS[level], word: words.filter(Boolean).join(', '), takesPart: level !== 'idle',
     up: state === 'alive' || isFaulty, isFaulty, failures: failuresOf(node) };
 }

@@ -7,7 +7,7 @@ const COLUMNS = [['id', 'Node'], ['level', 'State'], ['zone', 'Zone', 'wide'], [
 const SEVERITY = { bad: 0, warn: 1, busy: 2, fine: 3, note: 4 };
 /* What the user has chosen. For each table also the order of its rows on the page. */
 const tableView = () => ({ sort: 'level', isDescending: false, rows: 12, find: '', order: [] });
-const view = { nodes: tableView(), pools: tableView(), events: 9, findings: 6 };
+const view = { nodes: tableView(), pools: tableView(), events: 9, findings: 6, orderError: '', focusedOrder: '' };
 /* The ids of the elements of the table of pools begin with this prefix. */
 const PREFIXES = { nodes: '', pools: 'pool-' };
 
@@ -102,11 +102,19 @@ function drawMoves(S, mayOrder) {
     const text = `${many(partitions, 'partition waits', 'partitions wait')} for ${node}: `;
     flow.push(el('li', {}, icon('note'), text + (AWAITED_WORDS[why] || 'it is down')));
   }
-  // “Resume” has another place than “Pause”, so that a double click does not take back what it did.
+  drawFlow(flow, Boolean(pausedBy), mayOrder);
+}
+
+/* “Resume” has another place than “Pause”, so that a double click does not take back what it did. */
+function drawFlow(flow, isPaused, mayOrder) {
   const order = (text, path) => button(text, 'pause', path, { disabled: !mayOrder });
-  if (pausedBy) flow.push(el('li', { 'data-k': 'resume' }, order('Resume', 'resume')));
-  show('flow', ...flow);
-  show('pause', pausedBy ? null : order('Pause', 'pause'));
+  const error = view.orderError ? point('bad', ...withCode(view.orderError)) : null;
+  show('flow', ...flow, isPaused ? el('li', { 'data-k': 'resume' }, order('Resume', 'resume')) : null, error);
+  show('pause', isPaused ? null : order('Pause', 'pause'));
+  const next = view.focusedOrder && document.querySelector(`[data-do=pause][data-arg=${view.focusedOrder}]`);
+  if (!next) return;
+  view.focusedOrder = '';
+  if (document.activeElement === document.body) next.focus();
 }
 
 /* The moves between stores whose companions run with --store. */
@@ -120,9 +128,7 @@ function drawStoreMoves({ stores, is_settled: isSettled, is_paused: isPaused }, 
     icon(store.problem ? 'note' : 'busy'),
     store.partitions_to_move ? `from ${store.name}` : `${store.name} has values of partitions in transit`,
     end(`${many(store.values_left, 'value')} left`)));
-  const order = (text, path) => button(text, 'pause', path, { disabled: !mayOrder });
-  show('flow', ...flow, isPaused ? el('li', { 'data-k': 'resume' }, order('Resume', 'resume')) : null);
-  show('pause', isPaused ? null : order('Pause', 'pause'));
+  drawFlow(flow, isPaused, mayOrder);
 }
 
 function paceOf({ to_move: toMove, under_way: underWay, per_second: pace, paused_by: pausedBy }, ready) {
@@ -137,12 +143,15 @@ function paceOf({ to_move: toMove, under_way: underWay, per_second: pace, paused
 async function explain(key) {
   map.partition = -1;
   if (!key) return show('answer', 'Type a key first.');
-  let answer;
+  let answer, start = [el('code', {}, key)];
   try {
     if (S.isList || S.pools.length) return show('answer', ...await explainToReader(S, key));
-    answer = await ask('v1/explain', { body: { key } });
+    const request = isRequestText(key) ? await askAboutRequest(key) : null;
+    if (request && !request.explanation) return show('answer', withoutKey(key, request));
+    answer = request?.explanation ?? await ask('v1/explain', { body: { key } });
+    if (request) start = [...start, ' has the key ', el('code', {}, keyText(answer.key)), ', which'];
   } catch (error) {
-    return show('answer', el('p', { className: 'bad' }, errorText(error)));
+    return show('answer', el('p', { className: 'bad' }, ...withCode(errorText(error))));
   }
   map.partition = answer.partition;
   const owners = answer.owners.map(({ id, role, zone, health }) => {
@@ -151,7 +160,7 @@ async function explain(key) {
     return el('li', {}, icon(level), bold(id), text, end(role));
   });
   const goal = answer.choice ? [', and goes to ', bold(answer.choice), '.'] : ['. No owner responds at present.'];
-  show('answer', el('p', {}, el('code', {}, key), ' belongs to partition ', bold(num(answer.partition)), ...goal),
+  show('answer', el('p', {}, ...start, ' belongs to partition ', bold(num(answer.partition)), ...goal),
     el('ol', {}, ...owners),
     el('p', { className: 'soft' }, `Why: ${answer.why}. Hash `, el('code', {}, answer.hash), '. Circled on the map.'));
 }
@@ -204,7 +213,7 @@ function drawEvents(S) {
   rows.sort((a, b) => b.at - a.at);
   const time = (at) => el('time', { dateTime: new Date(at).toISOString(), textContent: clock(at, S.at) });
   show('events', ...rows.slice(0, view.events).map(({ at, key, level, text }) =>
-    el('li', { 'data-k': key }, time(at), icon(level), el('span', {}, text))));
+    el('li', { 'data-k': key }, time(at), icon(level), el('span', {}, ...withCode(text)))));
   $('older').hidden = rows.length <= view.events;
 }
 

@@ -40,6 +40,7 @@ function render() {
     drawTables(S);
     drawEvents(S);
     drawNode(S, mayOrder);
+    if (!unusual) followExplanation();
   }
   performance.measure('update', { start });
 }
@@ -92,7 +93,7 @@ function otherMembers() {
 function unauthorised(trouble, then) {
   if (trouble.reason === 'no_token') {
     const setting = el('code', {}, 'admin.token_file');
-    const text = ['This listener asks for the token in its ', setting, '. The web UI forgets it when you close it.'];
+    const text = ['This listener asks for the token in its ', setting, '. The web UI keeps it as long as this tab.'];
     return { level: 'note', title: 'Please sign in.', points: [point('note', ...text), ...then] };
   }
   if (trouble.reason === 'wrong_token') return { level: 'warn', title: 'This is not the right token.', points: then };
@@ -106,14 +107,29 @@ function resume() {
   poll(render);
 }
 
+/* The button for the opposite order takes the place of the pressed one, and gets the focus. */
 async function pause(order, pressed) {
   pressed.disabled = true;
+  view.orderError = '';
   try {
     await ask('v1/' + order, { order: true });
+    view.focusedOrder = order === 'pause' ? 'resume' : 'pause';
   } catch (error) {
-    return say($('pace'), errorText(error));
+    view.orderError = errorText(error);
+    view.focusedOrder = order;
   }
+  render();
   poll(render);
+}
+
+/* Explains the last key again whenever its owners may have changed. */
+let explained = { text: '', state: '' };
+function followExplanation() {
+  const nodes = S.allNodes.map(({ id, state, phase }) => id + state + phase).join();
+  const state = `${S.digest} ${nodes} ${S.tables.map((table) => table.rows_changed)}`;
+  if (!explained.text || explained.state === state) return;
+  explained.state = state;
+  explain(explained.text).then(() => drawMap(S));
 }
 
 const ACTIONS = {
@@ -132,17 +148,20 @@ $('node').addEventListener('close', () => { dialog.id = ''; });
 for (const [table, prefix] of Object.entries(PREFIXES)) {
   $(prefix + 'more').addEventListener('click', () => { view[table].rows += 100; render(); });
   $(prefix + 'find').addEventListener('input', ({ target }) => { view[table].find = target.value.trim(); render(); });
+  // The browser restores the text of the box on the way back, without an event of the box.
+  addEventListener('pageshow', () => setTimeout(() => $(prefix + 'find').dispatchEvent(new Event('input'))));
 }
 $('older').addEventListener('click', () => { view.events += 50; drawEvents(S); });
 $('tint').addEventListener('change', ({ target }) => { map.tint = target.value; drawMap(S); });
 $('ask').addEventListener('submit', async (event) => {
   event.preventDefault();
-  await explain($('q').value);
+  explained.text = $('q').value;
+  await explain(explained.text);
   drawMap(S);
 });
 $('login').addEventListener('submit', (event) => {
   event.preventDefault();
-  known.token = $('token').value.trim();
+  tokens.ringwayToken = $('token').value.trim();
   $('token').value = '';
   resume();
 });
@@ -161,8 +180,10 @@ $('map').addEventListener('keydown', (event) => {
   }
   if (event.key === 'Enter' && now >= 0) openNode(S.nodes[now].id);
 });
+// A link from the table of all pools names a backend of this pool.
+const linked = new URLSearchParams(location.hash.slice(1)).get('backend');
 new ResizeObserver(() => { if (S) drawMap(S); }).observe($('map'));
 matchMedia('(prefers-color-scheme: dark)').addEventListener('change', () => { if (S) drawMap(S); });
 document.addEventListener('visibilitychange', () => { if (!document.hidden) poll(render); });
 setInterval(() => { if (known.silentSince && Date.now() - known.silentSince > LATE_MS) render(); }, 1000);
-poll(render);
+poll(render).then(() => { if (linked && S) openNode(linked); });

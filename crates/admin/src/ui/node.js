@@ -111,7 +111,9 @@ function consequences(S, node, plan) {
   for (const { node: down, copies: n } of blocked) {
     points.push(point('bad', bold(`${down} is down, and would have to take ${copies(n)}. `), 'Start it first.'));
   }
-  points.push(point('busy', bold(`${copies(plan.moved)}, ${size(plan.bytes)}, ${lasts(plan.duration_seconds)}. `),
+  const time = blocked.length ? `not before ${blocked.map((it) => it.node).join(' and ')} is back`
+    : lasts(plan.duration_seconds);
+  points.push(point('busy', bold(`${copies(plan.moved)}, ${size(plan.bytes)}, ${time}. `),
     'Requests for a partition that changes hands wait a moment. Only one with a body above 64 KiB may fail then.'));
   if (most?.copies_gained > plan.moved / 2 && !blocked.length) {
     const isAlone = zone && S.nodes.filter((n) => n.zone === zone && n.id !== id && n.takesPart).length === 1;
@@ -149,9 +151,10 @@ async function commit(id) {
   setDialog({ stage: 'waiting' });
   try {
     await ask(`v1/plans/${digest}/commit`, { order: true, wait: PLAN_ANSWER_MS });
-    setDialog({ stage: 'done', plan: null, note: `${id} hands over its copies. Then its process ends.` });
+    const note = `${id} hands over its copies. Then its process ends.`;
+    if (dialog.id === id) setDialog({ stage: 'done', plan: null, note });
   } catch (error) {
-    if (error.reason === 'outdated_plan') {
+    if (error.reason === 'outdated_plan' && dialog.id === id) {
       return preview(id, 'Nothing was ordered, because the cluster has changed. This is the new plan:');
     }
     refuse(id, error);
@@ -163,7 +166,7 @@ async function keep(id) {
   setDialog({ stage: 'waiting' });
   try {
     await ask(`v1/members/${encodeURIComponent(id)}/activate`, { order: true });
-    setDialog({ stage: 'done', note: `${id} stays, and gets its copies back.` });
+    if (dialog.id === id) setDialog({ stage: 'done', note: `${id} stays, and gets its copies back.` });
   } catch (error) {
     refuse(id, error);
   }

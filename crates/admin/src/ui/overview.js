@@ -55,6 +55,8 @@ function drawHeader(S) {
 const LOSSES = [[FAILED, 'failed'], [REFUSED, 'refused'], [ABANDONED, 'abandoned']];
 /* The headline names the losses that have occurred within this time. Rates and latencies cover `FACT_SECONDS`. */
 const HEADLINE_SECONDS = 10, FACT_SECONDS = 5;
+/* The headline tells the end of a drain for this long. */
+const DRAINED_NEWS_MS = 600e3;
 
 /* Every share on the page is that of the last minute, as in the findings and the tables. NaN without requests. */
 function shareOf({ minute }, column) {
@@ -67,11 +69,17 @@ function drawHealth(S) {
   const { causes } = S, [first] = causes, isMoving = S.moves?.to_move > 0, loss = recentLoss(S);
   const level = first ? LEVELS[first.level] : isMoving ? 'busy' : loss ? 'note' : 'fine';
   const cause = first ? titleOf(first) : isMoving ? 'Partitions move.' : '';
-  const title = `${cause} ${clientsNotice(S, cause, loss)}`.trim() || 'All is well.';
+  const drained = S.isClaimed ? S.nodes.filter((node) => node.phase === 'leaving' && !node.owned) : [];
+  const justDrained = drained.find((node) => S.at - node.since_ms < DRAINED_NEWS_MS);
+  const calm = 'All is well.' + (justDrained ? ` ${justDrained.id} is drained: you may switch it off.` : '');
+  const title = `${cause} ${clientsNotice(S, cause, loss)}`.trim() || calm;
   const points = causes.slice(0, view.findings).map((each, i) => causePoint(S, each, !i));
   const hidden = causes.length - points.length;
   if (hidden) points.push(point('note', button(`Show ${num(hidden)} more`, 'findings', '', { className: 'link' })));
   if (!first) points.push(point('fine', summaryOf(S)), pastLosses(S));
+  for (const { id } of drained.slice(0, LISTED_MAX)) {
+    points.push(point('fine', `${id} is drained, and has no copies left. You may switch it off.`));
+  }
   if (S.unreachable?.length) {
     const names = S.unreachable.slice(0, 5).join(', ') + (S.unreachable.length > 5 ? ' and others' : '');
     const text = `${S.asked} does not reach the admin listener of ${names}, so some problems may be missing here.`;

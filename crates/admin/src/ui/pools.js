@@ -8,8 +8,8 @@ const POOL_COLUMNS = [['id', 'Pool, backend'], ['level', 'State'], ['', 'Protoco
 /* The page of a pool shows the servers beyond this number. */
 const POOL_SERVERS_MAX = 6;
 
-const poolLink = (name, text = name) =>
-  el('a', { href: `${ROOT}pools/${encodeURIComponent(name)}/`, textContent: text });
+const poolLink = (name, text = name, fragment = '') =>
+  el('a', { href: `${ROOT}pools/${encodeURIComponent(name)}/${fragment}`, textContent: text });
 
 /* A pool with its state in words, its findings, and its servers, the worst first. */
 function poolOf(pool, findings) {
@@ -51,8 +51,8 @@ function poolRows(pool) {
     cell(pool.protocol.name, 'wide soft'), cell(idle ? '–' : rate(pool), 'n'), failuresCell(pool),
     cell(perSecond(refused), refused ? 'n wide hot' : 'n wide'), time(pool.p99_ms, 'p99'));
   const servers = nodes.slice(0, POOL_SERVERS_MAX).map((node) => el('tr', { 'data-k': `${name}/${node.id}` },
-    cell(node.id), stateCell(node, node.check_problem || titles(node.id)),
-    el('td', { className: 'wide soft' }, node.data, memory(node)),
+    el('td', {}, poolLink(name, node.id, '#backend=' + encodeURIComponent(node.id)), memory(node)),
+    stateCell(node, node.check_problem || titles(node.id)), cell(node.data, 'wide soft'),
     cell(rate(node), node.hot ? 'n hot' : 'n'), failuresCell(node), cell('', 'wide'),
     time(node.p90_ms, 'p90', node.slow)));
   if (others <= 0) return [head, ...servers];

@@ -11,7 +11,7 @@ function drawHeadings({ isList, protocol, pools }) {
   say($('h-map'), isList ? 'Shares of the keys' : 'Partition owners');
   say($('tint-state'), isList ? 'Keys' : 'Copies');
   say($('h-nodes'), !isList ? 'Nodes' : pools.length ? 'Backends outside pools' : 'Backends');
-  $('q').placeholder = pools.length || protocol?.has_routes ? 'Key, path or URL' : 'Key, as clients send it';
+  $('q').placeholder = pools.length || protocol?.has_routes !== false ? 'Key, path or URL' : 'Key, as clients send it';
 }
 
 /* Requests and failures of a server or a route in the last minute. */
@@ -45,8 +45,14 @@ const stateCell = ({ level, word }, note) =>
 /* The memory that a server reports, with its limit; empty if it reports none. */
 const memoryText = ({ memory_bytes: used, memory_max_bytes: max }) =>
   (used == null ? '' : max ? `${size(used)} of ${size(max)}` : size(used));
-const memoryCell = ({ memory_bytes: used, memory_max_bytes: max }) => el('td', { className: 'n wide' },
-  used == null ? '–' : size(used), max ? el('small', { className: 'under' }, 'of ' + size(max)) : null);
+/* From this share of its limit on, memory stands out. A cache is meant to be full, so that is no finding. */
+const MEMORY_HIGH = 0.9;
+const isMemoryHigh = ({ memory_bytes: used, memory_max_bytes: max }) => max > 0 && used >= MEMORY_HIGH * max;
+function memoryCell(node) {
+  const { memory_bytes: used, memory_max_bytes: max } = node;
+  return el('td', { className: isMemoryHigh(node) ? 'n wide hot' : 'n wide' },
+    used == null ? '–' : size(used), max ? el('small', { className: 'under' }, 'of ' + size(max)) : null);
+}
 
 /* Servers that report their memory show it in place of their connections. */
 const serverColumns = ({ protocol, hasMemory }) => [['id', 'Backend'], ['level', 'State'],
@@ -83,26 +89,48 @@ function drawRoutes(S) {
   }));
 }
 
+const isRequestText = (text) => /^(\/|https?:)/.test(text);
+
+/* Asks what the routes make of a path or a URL. */
+function askAboutRequest(text) {
+  const target = text.replace(/^https?:\/\/[^/]*/, '') || '/', host = text.match(/^https?:\/\/([^/]+)/)?.[1];
+  return ask('v1/explain/request', { body: { method: 'GET', target, headers: host ? [['host', host]] : [] } });
+}
+
+const routeSteps = (text, { route, pool }) => [el('code', {}, text),
+  ...(route ? [' takes the route ', bold(route)] : []), ...(pool ? [' to the pool ', poolLink(pool)] : [])];
+
+/* The sentence about a request whose backend no key decides. */
+function withoutKey(text, request) {
+  const rest = request.own_status ? `. The proxy itself responds with ${request.own_status}.`
+    : '. It has no key, so any backend may get it.';
+  return el('p', {}, ...routeSteps(text, request), rest);
+}
+
+/* A percent-encoded key as text. A key that is not UTF-8 stays encoded. */
+function keyText(key) {
+  try {
+    return decodeURIComponent(key);
+  } catch {
+    return key;
+  }
+}
+
 /* The server for a key, or for a request if the text is a path or a URL. */
 async function explainToReader(S, text) {
-  const isRequest = S.protocol?.has_routes !== false && /^(\/|https?:)/.test(text);
+  const isRequest = S.protocol?.has_routes !== false && isRequestText(text);
   if (!isRequest && S.pools.length) return explainInPools(text);
-  const target = text.replace(/^https?:\/\/[^/]*/, '') || '/', host = text.match(/^https?:\/\/([^/]+)/)?.[1];
-  const headers = host ? [['host', host]] : [];
-  const { explanation, route, pool, own_status: status } = isRequest
-    ? await ask('v1/explain/request', { body: { method: 'GET', target, headers } })
+  const request = isRequest ? await askAboutRequest(text)
     : { explanation: await ask('v1/explain', { body: { key: text } }) };
-  const start = [el('code', {}, text), ...(route ? [' takes the route ', bold(route)] : []),
-    ...(pool ? [' to the pool ', poolLink(pool)] : [])];
-  if (status) return [el('p', {}, ...start, `. The proxy itself responds with ${status}.`)];
-  if (!explanation) return [el('p', {}, ...start, '. It has no key, so any backend may get it.')];
+  const { explanation, route, pool } = request, start = routeSteps(text, request);
+  if (request.own_status || !explanation) return [withoutKey(text, request)];
   const { choice, key, owners, why, place } = explanation;
   if ((isRequest ? pool : place ? place.pool : S.pool) === S.pool) map.partition = explanation.partition;
   const others = owners.map(({ id }) => id).filter((id) => id !== choice);
   const protocol = S.pools.find(({ name }) => name === pool)?.protocol ?? S.protocol;
   const ifItFails = protocol?.fails_over === false ? ' No other backend gets this key.'
     : others.length ? ` If it fails: ${others.join(', then ')}.` : '';
-  if (route) start.push(', has the key ', el('code', {}, decodeURIComponent(key)), ', and');
+  if (route) start.push(', has the key ', el('code', {}, keyText(key)), ', and');
   return [el('p', {}, ...start, ...(choice ? [' goes to ', bold(choice), '.'] : [' goes to no backend.'])),
     el('p', { className: 'soft' }, `Why: ${why}.`, ifItFails)];
 }
