@@ -29,6 +29,15 @@ impl Checker<'_> {
         let mut sends_max =
             pools * (1 + setup.retries) + usize::from(may_be_unprocessed) * UNPROCESSED_RESENDS_MAX;
         sends_max += usize::from(self.may_undo_spread(record));
+        // A request that leaves a dead owner uses no retry.
+        let has_died = |send: &&Sending| {
+            let is_death = |change: &Change| matches!(change, Change::List(it, Listing::Dead) if *it == send.link.backend);
+            history
+                .changes
+                .iter()
+                .any(|(at, change)| (send.at..=record.ended).contains(at) && is_death(change))
+        };
+        sends_max += record.sends.iter().filter(has_died).count();
         if record.sends.len() > sends_max {
             let has_closed = |pair: &[Sending]| history.sockets[&pair[0].link.port].dropped <= pair[1].at;
             let closed = record.sends.windows(2).filter(|pair| has_closed(pair)).count();

@@ -74,11 +74,22 @@ impl Checker<'_> {
         let [owner, _] = self.setup.owners(request.key, &history.list_before(0))[..] else { return };
         let due = record.began + request.upload_pause + history.slack;
         let [cut] = Vec::from_iter(history.faults_between(record.began, due))[..] else { return };
+        // No request waits for the dial of a lane, and its timeout says nothing to the backend's pool.
+        let was_awaited = |dropped: Millis| {
+            let goes_on = |it: &Record| {
+                it.responded == dropped || it.sends.iter().any(|send| send.queued_at == dropped)
+            };
+            history
+                .records
+                .iter()
+                .any(|it| it.request.worker == request.worker && it.began < dropped && goes_on(it))
+        };
         let is_known_down = history.sockets.values().any(|socket| {
             (socket.link.worker, socket.link.backend, socket.connected) == (request.worker, owner, NEVER)
                 && socket.dialed > cut.at + history.slack
                 && socket.dropped >= socket.dialed + CONNECT_TIMEOUT
                 && (socket.dropped + 1..socket.dropped + FAILURE_MEMORY_MIN).contains(&record.began)
+                && (!self.setup.multiplexes || was_awaited(socket.dropped))
         });
         let has_no_other_rule = self.setup.routing == Routing::Key
             && self.setup.retries > 0

@@ -22,8 +22,13 @@ impl Checker<'_> {
         }
         for key in 0..KEYS {
             let records = self.history.records.iter().filter(|record| record.request.key == key);
-            let operations = Vec::from_iter(records.filter_map(operation_of));
-            let result = KeyState::holding(Content::Absent).judge(&operations, false);
+            let mut operations = Vec::from_iter(records.filter_map(operation_of));
+            let mut result = KeyState::holding(Content::Absent).judge(&operations, false);
+            if result.undecided && result.offences.is_empty() {
+                // Deletes need a search, which hundreds of open writes exhaust. The values alone need none.
+                operations.retain(|it| !matches!(it.action, Action::Delete | Action::Read(Content::Absent)));
+                result = KeyState::holding(Content::Absent).judge(&operations, false);
+            }
             if let Some(offence) = result.offences.first() {
                 self.violate(Linearizability, NEVER, format!("key {key}: {offence}"));
             } else if result.undecided {
