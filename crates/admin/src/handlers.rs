@@ -102,6 +102,13 @@ pub(super) fn answer_while_starting<B>(request: &Request<B>) -> AdminResponse {
     .into_response()
 }
 
+/// What is left to move may need a placement, which would block gossip on this runtime.
+async fn scrape(state: Arc<AdminState>) -> AdminResponse {
+    let encode = move || state.metrics.as_ref().map_or_else(no_such_page, |all| metrics(all.registry()));
+    let encoded = tokio::task::spawn_blocking(encode).await;
+    encoded.unwrap_or_else(|error| problem(StatusCode::INTERNAL_SERVER_ERROR, "metrics", error.to_string()))
+}
+
 async fn show(state: &Arc<AdminState>, page: &AdminPage<'_>, request: Request<Incoming>) -> AdminResponse {
     let sources = &state.sources;
     let map = sources.snapshot.load();
@@ -111,7 +118,7 @@ async fn show(state: &Arc<AdminState>, page: &AdminPage<'_>, request: Request<In
         AdminPage::Readyz => ready::readyz(state).await,
         AdminPage::Metrics => {
             overview::ask_nodes_after_scrape(state);
-            state.metrics.as_ref().map_or_else(no_such_page, |all| metrics(all.registry()))
+            scrape(Arc::clone(state)).await
         }
         AdminPage::Map => shown_map(state, &map, &request).await,
         AdminPage::Members => blocking(state, overview::members).await,

@@ -59,7 +59,7 @@ pub(super) fn observe(metrics: &Metrics, process: Weak<AdminState>) -> Result<()
 }
 
 impl Rebalance {
-    /// `None` without a backend. The figures are those of `ringway status` at this moment.
+    /// `None` without a backend. The figures are those of `ringway status` at this moment. Blocks the thread.
     fn of(pool: String, state: &AdminState) -> Option<Self> {
         let map = state.sources.snapshot.load();
         if map.nodes().is_empty() {
