@@ -64,8 +64,10 @@ fn set_option(action: &mut TimedAction, option: &str, value: &str) -> Result<(),
 
 /// A number alone would be seconds, although reports show milliseconds.
 fn time_with_unit(option: &str, value: &str) -> Result<Duration, String> {
-    let time = parse_duration(value).ok().filter(|_| value.ends_with(char::is_alphabetic));
-    time.ok_or_else(|| format!("`{option}` takes a time with its unit, like 50ms or 5s"))
+    if !value.ends_with(char::is_alphabetic) {
+        return Err(format!("`{option}` takes a time with its unit, like 50ms or 5s"));
+    }
+    parse_duration(value).map_err(|problem| format!("`{option}`: {problem}"))
 }
 
 #[cfg(test)]
