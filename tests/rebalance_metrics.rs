@@ -36,7 +36,8 @@ fn drain_of_a_storage_node_fills_the_row_rebalance_and_ends_at_zero() {
         run_ok(&["drain", "n4", "--admin", admin]);
         eventually("partitions are left", || (partitions_left(admin) > 0.0).then_some(()));
         run_ok(&["resume", "--admin", admin]);
-        eventually("no partition is left", || (partitions_left(admin) == 0.0).then_some(()));
+        run_ok(&["status", "--wait", "--admin", admin]);
+        assert_eq!(partitions_left(admin), 0.0, "`status --wait` has returned");
         let map = Client::new().get(&format!("{admin}/v1/map")).json();
         let owns = |node: &serde_json::Value| node["id"] == "n4" && node["owned"] != 0;
         assert!(!map["nodes"].as_array().unwrap().iter().any(owns), "{map}");

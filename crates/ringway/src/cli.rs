@@ -644,7 +644,7 @@ pub(crate) struct ManArgs {
 /// Arguments of `status`.
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
-    /// Wait until the cluster is ready and has all copies. The reason for waiting goes to stderr.
+    /// Wait until the cluster is ready, has all copies, and moves nothing. The reason for waiting goes to stderr.
     #[arg(long)]
     pub wait: bool,
     /// Longest time to wait (30s, 5m). After it, the status is printed as it is.

@@ -19,7 +19,7 @@ use ringway_admin::reports::{NodeReports, add_up_waiting, clock_offset_ms, fetch
 use ringway_admin::text::{bytes, printable, seconds, table, with_warming};
 use ringway_control::Impairment;
 use ringway_member::clock::{Clock, wall_generation};
-use ringway_reason::finding::Code;
+use ringway_reason::finding::{Code, Finding, Subject};
 use serde::Serialize;
 
 use crate::cli::StatusArgs;
@@ -141,6 +141,18 @@ pub(crate) async fn run(args: &StatusArgs) -> Result<ExitCode, Failure> {
 }
 
 impl Cluster {
+    /// The move of a storage cluster. A disk that lacks space may stop the move for good, and scripts must go on then.
+    fn moving_partitions(&self, findings: &[FindingView]) -> Option<FindingView> {
+        let to_move = self.map.claims.as_ref()?.to_move;
+        let lacks_space =
+            |finding: &FindingView| matches!(Code::of_label(&finding.code), Code::DiskLow | Code::DiskFull);
+        if to_move == 0 || findings.iter().any(lacks_space) {
+            return None;
+        }
+        let finding = Finding::warning(Code::KeysMoving, Subject::Pool, "partitions are moving", "wait");
+        Some(FindingView::from(&finding.without_remedy()))
+    }
+
     /// The number of copies that are missing, incomplete or in the wrong place.
     fn unfinished_copies(&self) -> u64 {
         let missing = self.map.service.as_ref().map_or(0, |service| service.short_of_copies);
@@ -215,6 +227,9 @@ impl Status {
         view: PoolsView,
         is_waiting: bool,
     ) -> Self {
+        if is_waiting && let Some(cluster) = &cluster {
+            findings.extend(cluster.moving_partitions(&findings));
+        }
         for finding in &mut findings {
             match Code::of_label(&finding.code) {
                 code if is_waiting && code.is_of_past_requests() && !finding.is_ongoing_outage => {
