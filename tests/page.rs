@@ -2,12 +2,14 @@
 //! `cargo xtask test --all` installs Chromium and the two libraries that it needs.
 
 use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-use crate::support::plain::{Server, in_front_of, with_file};
-use crate::support::{Client, Cluster, TIMEOUT, finish_with};
+use crate::support::plain::{Gate, Server, in_front_of, ok, with_file};
+use crate::support::{Client, Cluster, TIMEOUT, addr_of, eventually, finish_with};
 
 /// Node.js with the browser's libraries, as `cargo xtask test --all` installs it.
 const BROWSER_NODE: &str = "ringway-browser-node";
@@ -95,6 +97,34 @@ routes:
     );
     let proxy = with_file(dir.path(), &file);
     browse("pools", &serde_json::json!({ "admin": proxy.admin }).to_string());
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn admin_page_counts_clients_that_time_out_as_abandoned() {
+    let gate = Gate::default();
+    let slow = gate.clone();
+    let respond = Arc::new(move |_: &str| {
+        slow.wait();
+        ok("late", "")
+    });
+    let server = Server::answering("app", ([127, 0, 0, 1], 0).into(), respond);
+    let dir = tempfile::tempdir().unwrap();
+    let proxy = in_front_of(dir.path(), &[&server], "");
+    let overview = || Client::new().get(&format!("{}/v1/overview", proxy.admin)).json();
+    eventually("the proxy has begun its history", || overview()["history"]["rows"].get(0).cloned());
+    let send = |user| {
+        let mut connection = TcpStream::connect(addr_of(&proxy.url)).unwrap();
+        write!(connection, "GET /users/u{user}/cart HTTP/1.1\r\nhost: test\r\n\r\n").unwrap();
+        connection
+    };
+    let clients: Vec<_> = (0..20).map(send).collect();
+    eventually("all requests wait", || (gate.waiting() == clients.len()).then_some(()));
+    drop(clients);
+    let scene = serde_json::json!({ "admin": proxy.admin, "words": ["gave up", "20 of 20"] });
+    let verdict = browse("verdict", &scene.to_string());
+    assert!(!verdict.contains("nothing fails"), "{verdict}");
+    gate.open();
 }
 
 #[test]

@@ -125,6 +125,8 @@ async function useCluster(browser, { admin, proxy, nodes }) {
   await page.keyboard.press('Escape');
   say('ok: a click that spans updates counts');
 
+  const order = (name) => fetch(`${admin}/v1/${name}`, { method: 'POST', headers: { 'ringway-admin': '1' } });
+  assert.ok((await order('pause')).ok);
   await page.evaluate(() => document.activeElement.blur());
   await tabTo(page, '#find');
   await page.keyboard.type('n4');
@@ -146,6 +148,10 @@ async function useCluster(browser, { admin, proxy, nodes }) {
   await page.keyboard.press('Escape');
   assert.equal(await phaseOf('n4'), 'leaving');
   await page.fill('#find', '');
+  await page.waitForSelector('#why >> text=n4 is being drained');
+  assert.doesNotMatch(await page.innerText('#verdict'), /is drained|switch it off/);
+  say('ok: a node that still has its partitions is not called drained');
+  assert.ok((await order('resume')).ok);
   await page.waitForSelector('#rows tr[data-k=n4] >> text=drained');
   await title(page, /^All is well/);
   await page.waitForSelector('#why >> text=n4 is drained, and has no copies left. You may switch it off.');
