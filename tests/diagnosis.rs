@@ -4,8 +4,9 @@
 #![expect(clippy::unwrap_used, reason = "a panic names the line that failed")]
 
 use std::fs;
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
 use std::sync::Arc;
 
 use serde_json::Value;
@@ -203,6 +204,83 @@ fn status_names_a_backend_that_leads_back_to_the_proxy() {
 }
 
 #[test]
+fn status_names_backends_that_refuse_the_client_certificate() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (pem, pair) = certificate_files(dirs[0].path(), None);
+    let app = Server::start("app");
+    let file = format!(
+        "pools: {{ app: ['{}'] }}\nroutes: [{{ pool: app }}]\ntls: [{pair}]\nedge: {{ client_tls: {{ ca: {pem} }} }}\n",
+        app.address
+    );
+    let backend = with_file(dirs[0].path(), &file);
+    let (_, untrusted) = certificate_files(dirs[1].path(), None);
+    let tls = untrusted.replace('}', &format!(", ca: {pem} }}"));
+    let address = backend.url.trim_start_matches("https://");
+    let refusal = "a refuses the proxy's client certificate";
+    for (health, protocol, words) in [
+        ("{ check: tcp }", "http1", refusal),
+        ("{ path: /up }", "http1", refusal),
+        ("{ path: /up }", "http2", "TLS to a fails"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let file = format!(
+            "backends: {{ list: {{ a: '{address}' }}, health: {health}, failover: true }}\n\
+             upstream: {{ protocol: {protocol}, tls: {tls} }}\nroutes: [{{ key: {{ query: k }} }}]\n"
+        );
+        let proxy = with_file(dir.path(), &file);
+        wait_for_cause_of_requests(&proxy.admin, words, "`upstream.tls`", || {
+            Client::new().get(&format!("{}/?k=1", proxy.url));
+        });
+    }
+}
+
+#[test]
+fn status_names_responses_with_too_many_headers() {
+    let respond = Arc::new(|_: &str| ok("page", &format!("link: {}\r\n", "x".repeat(80_000))));
+    let server = Server::answering("a", ([127, 0, 0, 1], 0).into(), respond);
+    let dir = tempfile::tempdir().unwrap();
+    let proxy =
+        with_file(dir.path(), &file_of(Kind::Pools, &format!("a: '{}'", server.address), USUAL.route));
+    wait_for_cause_of_requests(&proxy.admin, "more than 64 KiB of headers", "`Set-Cookie`", || {
+        assert_eq!(Client::new().get(&format!("{}/?k=1", proxy.url)).status, 502);
+    });
+}
+
+#[test]
+fn status_names_a_balancer_that_begins_to_send_the_proxy_protocol() {
+    let version_1 = b"PROXY TCP4 10.0.0.1 10.0.0.2 40000 80\r\n".as_slice();
+    let version_2 = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\x0a\0\0\x01\x0a\0\0\x02\x9c\x40\0\x50".as_slice();
+    let server = Server::start("a");
+    for (header, has_tls) in [(version_1, false), (version_2, false), (version_1, true), (version_2, true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut file = file_of(Kind::Pools, &format!("a: '{}'", server.address), USUAL.route);
+        if has_tls {
+            file += &format!("tls: [{}]\n", certificate_files(dir.path(), None).1);
+        }
+        let proxy = with_file(dir.path(), &file);
+        wait_for_cause_of_requests(&proxy.admin, "PROXY header", "`edge.proxy_protocol`", || {
+            let mut connection = TcpStream::connect(proxy.url.rsplit('/').next().unwrap()).unwrap();
+            connection.write_all(&[header, b"GET /?k=1 HTTP/1.1\r\nhost: a\r\n\r\n"].concat()).unwrap();
+            let _ = connection.read(&mut [0]);
+        });
+    }
+}
+
+/// Writes a self-signed certificate for 127.0.0.1. Returns its file, and the YAML that names it with its key.
+fn certificate_files(dir: &Path, last_year: Option<i32>) -> (String, String) {
+    let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    if let Some(year) = last_year {
+        params.not_after = rcgen::date_time_ymd(year, 4, 1);
+    }
+    let key = rcgen::KeyPair::generate().unwrap();
+    let [pem, key_file] = ["a.pem", "a.key"].map(|name| dir.join(name).display().to_string());
+    fs::write(&pem, params.self_signed(&key).unwrap().pem()).unwrap();
+    fs::write(&key_file, key.serialize_pem()).unwrap();
+    let pair = format!("{{ certificate: {pem}, key: {key_file} }}");
+    (pem, pair)
+}
+
+#[test]
 #[ignore = "needs Redis"]
 fn status_names_a_redis_server_that_is_busy_with_a_script() {
     let servers = ["lua-time-limit 50"; 2].map(RedisServer::with);
@@ -284,7 +362,13 @@ fn causes(admin: &str) -> Vec<Value> {
 
 /// Waits until the first cause has these words, and a next step with those.
 fn wait_for_cause(admin: &str, words: &str, step: &str) {
+    wait_for_cause_of_requests(admin, words, step, || {});
+}
+
+/// The same, with ten requests before each look.
+fn wait_for_cause_of_requests(admin: &str, words: &str, step: &str, send: impl Fn()) {
     eventually(&format!("the status says `{words}` and `{step}`"), || {
+        (0..10).for_each(|_| send());
         let first = causes(admin).into_iter().next()?;
         (first.to_string().contains(words) && first["next"].as_str()?.contains(step)).then_some(())
     });
@@ -398,18 +482,11 @@ impl Service {
 
     /// Two other proxies stand for servers with TLS.
     fn expired_certificate() -> Self {
-        let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
-        params.not_after = rcgen::date_time_ymd(2024, 4, 1);
-        let (key, dirs) =
-            (rcgen::KeyPair::generate().unwrap(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
-        let [pem, key_file] = ["a.pem", "a.key"].map(|name| dirs[0].path().join(name).display().to_string());
-        fs::write(&pem, params.self_signed(&key).unwrap().pem()).unwrap();
-        fs::write(&key_file, key.serialize_pem()).unwrap();
+        let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let (pem, pair) = certificate_files(dirs[0].path(), Some(2024));
         let app = Server::start("app");
-        let file = format!(
-            "pools: {{ app: ['{}'] }}\nroutes: [{{ pool: app }}]\ntls: [{{ certificate: {pem}, key: {key_file} }}]\n",
-            app.address
-        );
+        let file =
+            format!("pools: {{ app: ['{}'] }}\nroutes: [{{ pool: app }}]\ntls: [{pair}]\n", app.address);
         let servers = dirs.each_ref().map(|dir| with_file(dir.path(), &file));
         let addresses = servers.each_ref().map(|it| it.url.trim_start_matches("https://").parse().unwrap());
         Self::in_front_of(addresses, &format!("tls: {{ ca: {pem} }}"), (servers, app, dirs))

@@ -295,6 +295,10 @@ fn backends(listed: &Listed, view: &ClusterView) -> BackendsView {
     let failing = listed.backends.iter().filter_map(|backend| {
         backend.check_problem.as_ref().map(|problem| (backend.id.to_string(), problem.clone()))
     });
+    let failures = listed
+        .backends
+        .iter()
+        .filter_map(|backend| Some((backend.id.to_string(), backend.check_failure?.label().to_owned())));
     BackendsView {
         protocol: None,
         notes: Vec::new(),
@@ -304,6 +308,7 @@ fn backends(listed: &Listed, view: &ClusterView) -> BackendsView {
         age_seconds: view.confirmed_at.map(|at| view.taken_at.saturating_sub(at).as_secs_f64()),
         missing: missing.map(|backend| backend.id.to_string()).collect(),
         failing: failing.collect(),
+        failures: failures.collect(),
         warming: BTreeMap::new(),
         companions: crate::announced::companions(view),
         stores: crate::stores::view(view),

@@ -5,6 +5,7 @@ mod kept;
 mod response;
 
 use std::any::Any;
+use std::error::Error as _;
 use std::fmt;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -18,6 +19,8 @@ use http::{HeaderValue, Method, Request, StatusCode, Uri, header};
 use http_body_util::Empty;
 use ringway_client::Connection;
 use ringway_control::backends::{BackendLoad, CheckOrder, CheckPatience, CheckRules};
+use ringway_net::tls::error_of_stream;
+use ringway_reason::failure::{BackendError, Failure};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -107,12 +110,12 @@ pub struct CheckConnector {
 
 type Load = dyn Fn(&CheckOrder, Duration) -> Option<BackendLoad> + Send + Sync;
 type Terms = dyn Fn(&CheckOrder) -> Option<ReuseTerms> + Send + Sync;
-type Refusal = dyn Fn(&CheckOrder) -> Option<String> + Send + Sync;
+type Refusal = dyn Fn(&CheckOrder) -> Option<BackendError> + Send + Sync;
 
 type Connect = dyn Fn(&CheckOrder, TcpStream) -> ConnectFuture + Send + Sync;
 
-/// The result of starting TLS. The error is a message for people.
-pub type ConnectFuture = Pin<Box<dyn Future<Output = Result<Box<dyn CheckStream>, String>> + Send>>;
+/// The result of starting TLS.
+pub type ConnectFuture = Pin<Box<dyn Future<Output = Result<Box<dyn CheckStream>, BackendError>> + Send>>;
 
 /// A connection, encrypted or not.
 pub trait CheckStream: AsyncRead + AsyncWrite + Send + Unpin + Any {}
@@ -128,7 +131,10 @@ impl CheckConnector {
 
     /// Lets a check fail without a connection whenever `refusal` names a problem.
     #[must_use]
-    pub fn refusing(self, refusal: impl Fn(&CheckOrder) -> Option<String> + Send + Sync + 'static) -> Self {
+    pub fn refusing(
+        self,
+        refusal: impl Fn(&CheckOrder) -> Option<BackendError> + Send + Sync + 'static,
+    ) -> Self {
         Self { refusal: Some(Arc::new(refusal)), ..self }
     }
 
@@ -170,7 +176,7 @@ impl CheckConnector {
         self.load.as_ref()?(order, fast_time)
     }
 
-    fn refusal(&self, order: &CheckOrder) -> Option<String> {
+    fn refusal(&self, order: &CheckOrder) -> Option<BackendError> {
         self.refusal.as_ref()?(order)
     }
 }
@@ -186,7 +192,7 @@ impl HealthOptions {
     ///
     /// # Errors
     /// The backend has failed the check. The message says why.
-    pub async fn check(&self, order: &CheckOrder, connector: &CheckConnector) -> Result<(), String> {
+    pub async fn check(&self, order: &CheckOrder, connector: &CheckConnector) -> Result<(), BackendError> {
         self.check_with(order, connector, &mut CheckPatience::default()).await
     }
 
@@ -196,27 +202,30 @@ impl HealthOptions {
         order: &CheckOrder,
         connector: &CheckConnector,
         patience: &mut CheckPatience,
-    ) -> Result<(), String> {
+    ) -> Result<(), BackendError> {
         let address = self.address(order);
         if let Some(problem) = connector.refusal(order) {
             return Err(problem);
         }
-        let is_behind_requests = AtomicBool::new(false);
+        let is_connected = AtomicBool::new(false);
         let check = async {
-            let socket = TcpStream::connect(address).await.map_err(|error| format!("{address}: {error}"))?;
-            is_behind_requests.store(address == order.address, Ordering::Relaxed);
-            let mut stream = self
-                .encrypt(order, connector, socket)
-                .await
-                .map_err(|problem| format!("{address}: {problem}"))?;
+            let socket =
+                TcpStream::connect(address).await.map_err(|error| BackendError::from(error).at(address))?;
+            is_connected.store(true, Ordering::Relaxed);
+            let mut stream =
+                self.encrypt(order, connector, socket).await.map_err(|error| error.at(address))?;
             match &self.probe {
                 Probe::Connect => {
                     // An orderly shutdown avoids errors in the server's log. The check has already succeeded.
                     let _ = stream.shutdown().await;
                     Ok(())
                 }
-                Probe::Http(probe) => probe.send_request(address, stream).await,
-                Probe::Http2(probe) => http2::check_status(probe, address, stream).await,
+                Probe::Http(probe) => {
+                    probe.send_request(address, stream).await.map_err(|it| probe.locate(it, address))
+                }
+                Probe::Http2(probe) => {
+                    http2::check_status(probe, address, stream).await.map_err(|it| probe.locate(it, address))
+                }
                 Probe::Grpc { service, host } => {
                     http2::check_service(service, host.as_ref(), address, stream).await
                 }
@@ -230,10 +239,19 @@ impl HealthOptions {
                 return result;
             }
             waited += step;
-            let load =
-                if is_behind_requests.load(Ordering::Relaxed) { connector.load(order, step) } else { None };
+            let is_connected = is_connected.load(Ordering::Relaxed);
+            let is_behind_requests = is_connected && address == order.address;
+            let load = if is_behind_requests { connector.load(order, step) } else { None };
             if !patience.may_wait(waited, step * 2, load) {
-                return Err(format!("{address}: no response within {} ms", waited.as_millis()));
+                let waited_ms = waited.as_millis();
+                let error = match is_connected {
+                    true => BackendError::new(Failure::Silent, format!("no response within {waited_ms} ms")),
+                    false => BackendError::new(
+                        Failure::Unreachable,
+                        format!("no connection within {waited_ms} ms"),
+                    ),
+                };
+                return Err(error.at(address));
             }
         }
     }
@@ -252,20 +270,22 @@ impl HealthOptions {
 }
 
 impl HttpProbe {
-    async fn send_request(&self, address: SocketAddr, stream: Box<dyn CheckStream>) -> Result<(), String> {
+    async fn send_request(
+        &self,
+        address: SocketAddr,
+        stream: Box<dyn CheckStream>,
+    ) -> Result<(), BackendError> {
         let mut request = Request::builder()
             .method(&self.method)
             .uri(&self.path)
             .header(header::USER_AGENT, USER_AGENT)
             .header(header::CONNECTION, "close")
             .body(Empty::<Bytes>::new())
-            .map_err(|error| self.failure(address, error))?;
+            .map_err(|error| BackendError::new(None, error))?;
         request.headers_mut().extend(self.host.clone().map(|host| (header::HOST, host)));
-        let mut connection =
-            Connection::new(stream, address).await.map_err(|error| self.failure(address, error))?;
-        let response =
-            connection.start(request).await.map_err(|error| self.failure(address, error_chain(&error)))?;
-        self.judge(address, response.status())
+        let mut connection = Connection::new(stream, address).await?;
+        let response = connection.start(request).await.map_err(|error| error_of_exchange(&error))?;
+        self.judge(response.status())
     }
 
     /// The same request for a connection that stays open.
@@ -278,14 +298,30 @@ impl HttpProbe {
         Some(format!("{method} {target} HTTP/1.1\r\nhost: {host}\r\nuser-agent: {USER_AGENT}\r\n\r\n"))
     }
 
-    fn judge(&self, address: SocketAddr, status: StatusCode) -> Result<(), String> {
-        let is_expected = self.statuses.iter().any(|range| range.contains(&status.as_u16()));
-        if is_expected { Ok(()) } else { Err(self.failure(address, status)) }
+    fn judge(&self, status: StatusCode) -> Result<(), BackendError> {
+        if self.statuses.iter().any(|range| range.contains(&status.as_u16())) {
+            return Ok(());
+        }
+        let failure = match status.as_u16() {
+            400 | 415 => Failure::CheckMisread,
+            300..=410 => Failure::CheckRejected,
+            _ => Failure::Unhealthy,
+        };
+        Err(BackendError::new(failure, status))
     }
 
-    fn failure(&self, address: SocketAddr, problem: impl fmt::Display) -> String {
-        format!("{} {} at {address}: {problem}", self.method, self.path)
+    /// Puts the request before the message of its error.
+    fn locate(&self, error: BackendError, address: SocketAddr) -> BackendError {
+        error.at(format_args!("{} {} at {address}", self.method, self.path))
     }
+}
+
+fn error_of_exchange(error: &ringway_client::Error) -> BackendError {
+    if let Some(cause) = error.source().and_then(|cause| cause.downcast_ref()) {
+        return error_of_stream(cause);
+    }
+    let failure = if error.is_parse() { Failure::Invalid } else { Failure::Closes };
+    BackendError::new(failure, error_chain(error))
 }
 
 #[cfg(test)]
@@ -309,7 +345,7 @@ mod tests {
         (address, received)
     }
 
-    async fn check(health: &HealthOptions, address: SocketAddr) -> Result<(), String> {
+    async fn check(health: &HealthOptions, address: SocketAddr) -> Result<(), BackendError> {
         let order = CheckOrder { id: "web-1".parse().unwrap(), address, host: None, round: 1 };
         health.check(&order, &CheckConnector::plain()).await
     }
@@ -334,7 +370,7 @@ mod tests {
         let (address, _heard) =
             server_with_response("HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\r\n").await;
         let problem = check(&asking(HttpProbe::get("/healthz")), address).await.unwrap_err();
-        assert_eq!(problem, format!("GET /healthz at {address}: 503 Service Unavailable"));
+        assert_eq!(problem.message, format!("GET /healthz at {address}: 503 Service Unavailable"));
         let (address, _heard) =
             server_with_response("HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n").await;
         let health = asking(HttpProbe { statuses: vec![200..=299, 404..=404], ..HttpProbe::get("/") });
@@ -348,12 +384,45 @@ mod tests {
         assert_eq!(check(&HealthOptions::default(), address).await, Ok(()), "a connection is enough");
         let silent = HealthOptions { timeout: Duration::from_millis(50), ..asking(HttpProbe::get("/")) };
         let problem = check(&silent, address).await.unwrap_err();
-        assert_eq!(problem, format!("{address}: no response within 50 ms"));
+        assert_eq!(
+            problem,
+            BackendError::new(Failure::Silent, format!("{address}: no response within 50 ms"))
+        );
         drop(listener);
         let problem = check(&HealthOptions::default(), address).await.unwrap_err();
-        assert!(problem.contains("refused"), "{problem}");
+        assert_eq!(problem.failure, Some(Failure::Refused), "{problem}");
         let (address, _heard) = server_with_response("SSH-2.0-OpenSSH_9.2\r\n\r\n").await;
         assert!(check(&asking(HttpProbe::get("/")), address).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn kind_of_a_failed_check_depends_on_the_response_and_not_on_its_words() {
+        for (response, failure) in [
+            ("HTTP/1.1 400 Bad Request\r\n\r\n", Failure::CheckMisread),
+            ("HTTP/1.1 415 Unsupported\r\n\r\n", Failure::CheckMisread),
+            ("HTTP/1.1 404 Not Found\r\n\r\n", Failure::CheckRejected),
+            ("HTTP/1.1 503 Connection refused\r\n\r\n", Failure::Unhealthy),
+            ("SSH-2.0-OpenSSH_9.2\r\n\r\n", Failure::Invalid),
+            ("", Failure::Closes),
+        ] {
+            let (address, _heard) = server_with_response(response).await;
+            let error =
+                check(&asking(HttpProbe::get("/TLS/password/unreachable")), address).await.unwrap_err();
+            assert_eq!(error.failure, Some(failure), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn check_whose_connect_gets_no_reply_is_unreachable() {
+        // The kernel drops a SYN while the backlog is full, as a firewall does.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let listener = socket.listen(0).unwrap();
+        let address = listener.local_addr().unwrap();
+        let _queued = TcpStream::connect(address).await.unwrap();
+        let health = HealthOptions { timeout: Duration::from_millis(50), ..HealthOptions::default() };
+        let error = check(&health, address).await.unwrap_err();
+        assert_eq!(error.failure, Some(Failure::Unreachable), "{error}");
     }
 
     #[tokio::test]
@@ -378,7 +447,7 @@ mod tests {
                 CheckOrder { id: "web-1".parse().unwrap(), address: of_requests, host: None, round: 1 };
             let health = HealthOptions { port: Some(address.port()), ..health.clone() };
             let problem = health.check(&order, &connector).await.unwrap_err();
-            assert_eq!(problem, format!("{address}: no response within {waited} ms"));
+            assert_eq!(problem.message, format!("{address}: no response within {waited} ms"));
         }
     }
 

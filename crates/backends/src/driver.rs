@@ -12,6 +12,7 @@ use ringway_control::backends::{
 };
 use ringway_control::{ClusterView, Readiness};
 use ringway_member::clock::Clock;
+use ringway_reason::failure::BackendError;
 use ringway_topology::{ClusterSettings, Map, NodeId, SnapshotCell, ZoneName};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
@@ -433,7 +434,7 @@ struct Driver {
     section: String,
     health: Arc<HealthOptions>,
     connector: CheckConnector,
-    checks: JoinSet<(CheckOrder, Box<Checker>, Result<(), String>)>,
+    checks: JoinSet<(CheckOrder, Box<Checker>, Result<(), BackendError>)>,
     /// The checkers of backends without a check in progress.
     checkers: BTreeMap<NodeId, Box<Checker>>,
     observations: mpsc::Receiver<Observation>,

@@ -92,7 +92,7 @@ pub use resolve::DoubtedHosts;
 pub use resolver::ResolverOptions;
 pub use ring_name::{RingNamePattern, check_ring, placed_by_lookup};
 pub use ringway_control::backends::{
-    Backend, BackendEvent, BackendLoad, BackendStatus, BackendsView, CheckOrder, CheckRules,
+    Backend, BackendError, BackendEvent, BackendLoad, BackendStatus, BackendsView, CheckOrder, CheckRules,
     HOLD_REMOVED_DEFAULT, Observation, OwnerChanges, PendingChange, PodRules, RING_NAME_LABEL,
     RenamedBackend, UnusableEntry,
 };

@@ -11,6 +11,7 @@ use ringway_control::backends::{
     Backend, BackendEvent, BackendPlane, BackendPlaneOptions, CheckConnection, CheckOrder, CheckRules,
     ConnectionReuse, HOLD_REMOVED_DEFAULT, KeptCheckOutcome, ListProblem, Observation, RING_NAME_LABEL,
 };
+use ringway_reason::failure::BackendError;
 use ringway_topology::{
     Algorithm, ClusterSettings, Health, Map, Membership, PartitionCount, Phase, Placement, PlacementParams,
     ProxyRing, Weight,
@@ -221,7 +222,7 @@ const CHECK_DURATION: Duration = Duration::from_millis(3);
 fn check(plane: &mut BackendPlane, result: Result<(), String>) -> (Duration, CheckOrder) {
     let at = plane.poll_timeout().unwrap();
     let order = plane.poll_check(at).unwrap();
-    plane.handle_check(at + CHECK_DURATION, &order, result);
+    plane.handle_check(at + CHECK_DURATION, &order, result.map_err(|text| BackendError::new(None, text)));
     (at, order)
 }
 
@@ -319,7 +320,8 @@ fn kept_connection_fails_no_check_and_hides_a_closed_listener_for_at_most_60_s_w
                 _ => Some(KeptCheckOutcome::NoResponse),
             };
             let result = outcome.and_then(|outcome| server.reuse.end(now, outcome));
-            let result = result.unwrap_or_else(|| accepts.then_some(()).ok_or_else(String::new));
+            let result = result
+                .unwrap_or_else(|| accepts.then_some(()).ok_or_else(|| BackendError::new(None, "refused")));
             match server.refuses_since {
                 None => assert_eq!(result, Ok(()), "seed {seed}"),
                 Some(since) => {
@@ -347,7 +349,7 @@ fn health_check_result_for_an_old_address_is_ignored() {
     assert_eq!(plane.poll_check(s(100)), None, "one check of a backend at a time");
     let moved = Backend { address: "10.0.9.9:80".parse().unwrap(), ..backend(1) };
     after(&mut plane, at, Observation::Backends(vec![moved])).unwrap();
-    plane.handle_check(at, &order, Err("refused".to_owned()));
+    plane.handle_check(at, &order, Err(BackendError::new(None, "refused")));
     assert!(plane.poll_publish().is_none());
     assert_eq!(plane.poll_check(s(100)).unwrap().address, "10.0.9.9:80".parse().unwrap());
 }

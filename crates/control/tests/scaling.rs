@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use ringway_base::Rng;
 use ringway_control::backends::{Backend, BackendPlane, BackendPlaneOptions, CheckRules, Observation};
+use ringway_reason::failure::BackendError;
 use ringway_route::HealthView;
 use ringway_route::candidates::PoolOrder;
 use ringway_route::ramp::{MOVE_SPREAD, Ramp};
@@ -321,7 +322,11 @@ impl Pool {
     fn tick(&mut self) -> Vec<Move> {
         self.now += TICK;
         while let Some(order) = self.plane.poll_check(self.now) {
-            let result = self.ready.contains(&order.address.port()).then_some(()).ok_or_else(String::new);
+            let result = self
+                .ready
+                .contains(&order.address.port())
+                .then_some(())
+                .ok_or_else(|| BackendError::new(None, "not ready"));
             self.plane.handle_check(self.now, &order, result);
         }
         self.route()

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use crate::attempts::Upload;
 use crate::choose::AttemptTarget;
 use crate::dispatcher::Dispatcher;
-use crate::metrics::worker::FAILURE_OF_PATH;
+use crate::metrics::worker::FailureCause;
 use crate::nodes::Node;
 use crate::request::RoutedRequest;
 
@@ -232,5 +232,5 @@ fn begin_bypass(dispatcher: &Dispatcher, primary: &Node) {
              lose large packets; compare the MTU along the path"
         );
     }
-    primary.metrics.note_failure(FAILURE_OF_PATH);
+    primary.metrics.note_failure(FailureCause::Path);
 }

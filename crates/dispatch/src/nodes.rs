@@ -19,6 +19,7 @@ use crate::admission::NodeAdmission;
 use crate::health::{BackendList, Probe, SharedBackend, SharedBackends};
 use crate::lanes::Lanes;
 use crate::metrics::worker::EJECTED_FAILING;
+use crate::metrics::worker::FailureCause;
 use crate::metrics::{NodeMetrics, Observation, StatusClass, WorkerMetrics};
 use crate::owner_history::OwnerHistory;
 use crate::pool::{PoolSource, PublishedPool, Transport};
@@ -332,7 +333,7 @@ impl Node {
     /// Counts a response that had not ended at its deadline. The node has sent no error.
     pub fn count_expired(&self, elapsed: Duration) {
         self.metrics.failure(elapsed);
-        self.metrics.note_failure(ringway_route::Reason::Deadline.label());
+        self.metrics.note_failure(FailureCause::Backend(ringway_route::Reason::Deadline.into()));
     }
 
     /// Counts a request whose client has left while the node had not responded.

@@ -11,6 +11,7 @@ use crate::choose::AttemptTarget;
 use crate::detour::{self, Detour};
 use crate::dispatcher::Dispatcher;
 use crate::hints::NodeClaim;
+use crate::metrics::worker::FailureCause;
 
 use crate::metrics::{Diversion, Misdirected, StatusClass};
 use crate::nodes::Node;
@@ -193,7 +194,7 @@ pub(crate) fn record_end_of_resends(
 
 fn count_failure(request: &RoutedRequest<'_>, node: &Node, reason: Reason) {
     node.metrics.failure(clock::now().saturating_duration_since(request.progress.attempt_started));
-    node.metrics.note_failure(node.pool.detail(reason).unwrap_or(reason.label()));
+    node.metrics.note_failure(FailureCause::Backend(node.pool.detail(reason)));
 }
 
 fn blame_for_loss(request: &RoutedRequest<'_>, node: &Node, reason: Reason) {

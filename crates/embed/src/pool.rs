@@ -288,7 +288,7 @@ fn check_connector(upstream: &UpstreamOptions) -> CheckConnector {
     CheckConnector::new(move |order, socket| {
         let tls = tls.to_node(order.id.as_str(), order.host.as_deref(), order.address.ip());
         Box::pin(async move {
-            let stream = tls.speaking(protocol).connect(socket).await.map_err(|error| error.to_string())?;
+            let stream = tls.speaking(protocol).connect(socket).await?;
             Ok(Box::new(stream) as Box<dyn CheckStream>)
         })
     })

@@ -151,6 +151,20 @@ pub fn count<L: Label, const N: usize>(counters: &PerLabel<N>, label: L) {
     counters[label.index()].increment();
 }
 
+/// Why one side has refused a client's TLS handshake.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum HandshakeRefusal {
+    /// The client's certificate is not accepted.
+    #[error("invalid peer certificate: {0}")]
+    Certificate(String),
+    /// A load balancer sends the PROXY protocol, and the listener expects none.
+    #[error("the connection begins with a PROXY header")]
+    ProxyHeader,
+    /// Any other cause, in words.
+    #[error("{0}")]
+    Other(String),
+}
+
 /// What one worker counts of its connections to clients, whatever their protocol.
 ///
 /// Aligned to two cache lines, because the prefetcher loads them in pairs. So no other core writes to the same lines.
@@ -166,7 +180,7 @@ pub struct WorkerCounters {
     /// TLS handshakes that failed.
     pub handshake_failures: PerLabel<{ HandshakeFailure::COUNT }>,
     /// Why the last handshake with [`HandshakeFailure::Protocol`] failed.
-    pub handshake_error: Mutex<String>,
+    pub handshake_refusal: Mutex<Option<HandshakeRefusal>>,
     /// The time in which new work kept waiting for the worker, in microseconds.
     pub saturated_micros: Counter,
     /// Requests and connections whose clients left while they waited for the worker.

@@ -47,7 +47,7 @@ pub use spiffe::SPIFFE_SCHEME;
 pub(crate) use trust_watch::{TrustSignal, TrustWatch};
 pub use upstream::{
     HandshakeError, NodeProtocol, NodeTls, UpstreamTls, UpstreamTlsOptions, check_authorities,
-    is_refusal_of_client, is_server_name,
+    error_of_stream, is_refusal_of_client, is_server_name,
 };
 pub(crate) use upstream::{NodeTlsStream, TlsFault, refuses_client};
 

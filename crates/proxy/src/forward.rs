@@ -164,7 +164,7 @@ fn classify_failure(attempt: &AttemptState<'_>, is_reused: bool, error: Upstream
         (Error::NotSent | Error::NoResponse | Error::IncompleteHead, None) => Reason::UpstreamReset,
         (Error::Protocol(error), None) => {
             attempt.response_fault.set(Some(*error));
-            Reason::UpstreamProtocol
+            node.pool.note_failure(error.failure_detail())
         }
     };
     node.pool.close_idle();

@@ -73,7 +73,9 @@ fn no_response(attempt: &AttemptState<'_>, error: StreamError) -> AttemptFailure
     if let Some(open) = attempt.open_write.filter(|_| attempt.sent.get()) {
         keep_open_until_end(open, std::future::ready(Err(error)));
     }
-    attempt.response_fault.set(Some(UpstreamResponseError::Stream(error)));
+    let fault = UpstreamResponseError::Stream(error);
+    attempt.response_fault.set(Some(fault));
+    attempt.node.pool.note_failure(fault.failure_detail());
     match error {
         StreamError::RequestBody => {
             AttemptFailure::RequestFailed(attempt.request_body.failure().unwrap_or(Reason::RequestBody))

@@ -384,7 +384,7 @@ impl RouterCore {
         let shows_fault = matches!(reason, Reason::UpstreamProtocol | Reason::UpgradeUnsupported);
         let response_fault = facts.response_fault.get().filter(|_| shows_fault);
         let response_fault = response_fault.map(|error| error.to_string());
-        let connect_problem = progress.node.as_ref().and_then(|node| node.pool.detail(reason));
+        let connect_problem = progress.node.as_ref().and_then(|node| node.pool.detail(reason).words);
         let problem = Problem {
             reason,
             detail: progress

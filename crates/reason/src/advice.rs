@@ -24,6 +24,9 @@ pub const SLOW: &str = "slow";
 pub const FAILOVER_CHOICE: &str = "no other backend gets its keys unless the pool has `failover: true`, which is right only for \
                                    caches and for backends that keep nothing that must last";
 
+/// The next step if a load balancer sends the PROXY protocol to a listener that does not expect it.
+pub const PROXY_HEADER_STEP: &str = "write the load balancer's addresses into `edge.proxy_protocol`, or turn the PROXY protocol off at the balancer";
+
 /// The status codes of gRPC that concern operators, each with the next step. A code is the label of its cause.
 pub const GRPC_CODES: [(&str, &str); 10] = [
     ("CANCELLED", "see the backends' logs, because the clients were still waiting"),
@@ -146,6 +149,7 @@ impl Reason {
                 "their clients have no certificate",
                 "give the clients one from `edge.client_tls.ca`; a proxy presents the one in `upstream.tls`",
             ),
+            Self::UnexpectedProxyHeader => ("their connections begin with a PROXY header", PROXY_HEADER_STEP),
             Self::TlsRequired => ("they came without TLS", "make the clients use TLS"),
             Self::RequestBody | Self::RequestTimeout => {
                 ("their clients broke off or sent too slowly", "look at the clients and their network")

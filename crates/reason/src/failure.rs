@@ -1,5 +1,8 @@
 //! The ways in which backends fail. Health checks and requests that meet the same failure give it the same name.
 
+use std::fmt;
+use std::io::{self, ErrorKind};
+
 use crate::Reason;
 use crate::advice::{GRPC_CODES, INCOMPLETE_RESPONSE};
 use crate::finding::inflect;
@@ -69,6 +72,12 @@ failures! {
     Certificate: "certificate_rejected", "The certificate[|s] of {} [is|are] not accepted",
         "replace [it|them], or correct `ca` and `name` in `upstream.tls`";
     Tls: "tls", "TLS to {} fails", "make `upstream.tls` agree with [its|their] TLS settings";
+    ClientCertificate: "client_certificate_refused", "{} refuse[s|] the proxy's client certificate, or want[s|] one",
+        "set `certificate` and `key` in `upstream.tls` to a certificate that [it trusts|they trust], and run `ringway reload`";
+    HeadTooLarge: "headers_too_large", "{} send[s|] responses with more than 64 KiB of headers",
+        "make [it|them] send fewer or shorter headers, such as `Set-Cookie` and `Link`; the access log shows the paths";
+    ClientLimit: "client_limit", "{} accept[s|] no more clients",
+        "raise [its|their] `maxclients`, or find what holds [its|their] connections by `CLIENT LIST`";
     Login: "login_refused", "{} refuse[s|] the proxy's login", "correct the password in the proxy's file, and run `ringway reload`";
     CheckRejected: "check_rejected", "{} run[s|], but reject[s|] the health check",
         "correct `health.path` or the rest of `health`, and run `ringway reload`; or restore the endpoint";
@@ -86,50 +95,97 @@ failures! {
 /// Why the proxy does not connect to one of its own listeners.
 pub const OWN_ADDRESS: &str = "this proxy itself listens there";
 
-/// Health checks report text, which comes from the operating system, TLS or the backend. The first match counts.
-const SIGNS: [(Failure, &[&str]); 13] = [
-    (Failure::Itself, &[OWN_ADDRESS]),
-    (Failure::Script, &["is busy running a script"]),
-    (Failure::Refused, &["Connection refused", "refuses connections"]),
-    (Failure::Unreachable, &["unreachable", "No route to host"]),
-    (Failure::Expired, &["certificate has expired"]),
-    (Failure::Certificate, &["backend's certificate"]),
-    (Failure::Tls, &["TLS", "client certificate"]),
-    (Failure::Login, &["password"]),
-    (Failure::CheckMisread, &[": 400", ": 415", "reset the check"]),
-    (Failure::Resets, &["stream was reset"]),
-    (Failure::Invalid, &["`upstream.protocol", "invalid HTTP"]),
-    (Failure::Silent, &["no response within", "does not respond"]),
-    (Failure::CheckRejected, &[": 30", ": 40", ": 410", "`health.service`", "no health service"]),
-];
-
 impl Failure {
-    /// The failure that the text of an error describes.
+    /// The failure of an attempt that ends with `reason`, unless a [`FailureDetail`] says more. `None`: no backend has failed.
     #[must_use]
-    pub fn of_error(text: &str) -> Option<Self> {
-        // The path of a health check may have any word.
-        let words: Vec<_> = text.split(' ').filter(|word| !word.starts_with('/')).collect();
-        let text = words.join(" ");
-        SIGNS
-            .iter()
-            .find(|(_, signs)| signs.iter().any(|sign| text.contains(sign)))
-            .map(|(failure, _)| *failure)
+    pub const fn of_reason(reason: Reason) -> Option<Self> {
+        Some(match reason {
+            Reason::UpstreamRefused => Self::Refused,
+            Reason::UpstreamUnreachable | Reason::UpstreamConnectTimeout => Self::Unreachable,
+            Reason::UpstreamTimeout => Self::Silent,
+            Reason::UpstreamReset => Self::Closes,
+            Reason::UpstreamCertificate => Self::Certificate,
+            Reason::UpstreamTls => Self::Tls,
+            Reason::UpstreamProtocol => Self::Invalid,
+            _ => return None,
+        })
     }
 
-    /// The failure behind the errors that have the cause with this label and this example. `None`: no backend has failed.
+    /// The same for the label of any cause of errors.
     #[must_use]
-    pub fn of_cause(label: &str, example: &str) -> Option<Self> {
-        Some(match Reason::ALL.into_iter().find(|reason| reason.label() == label) {
-            Some(Reason::UpstreamRefused) => Self::Refused,
-            Some(Reason::UpstreamUnreachable | Reason::UpstreamConnectTimeout) => Self::Unreachable,
-            Some(Reason::UpstreamTimeout) => Self::Silent,
-            Some(Reason::UpstreamReset) => Self::Closes,
-            Some(Reason::UpstreamCertificate | Reason::UpstreamTls) => {
-                Self::of_error(example).unwrap_or(Self::Tls)
-            }
-            Some(Reason::UpstreamProtocol) => Self::of_error(example).unwrap_or(Self::Invalid),
-            _ if label == INCOMPLETE_RESPONSE => Self::Incomplete,
-            _ => return Self::of_label(label),
+    pub fn of_cause(label: &str) -> Option<Self> {
+        match Reason::ALL.into_iter().find(|reason| reason.label() == label) {
+            Some(reason) => Self::of_reason(reason),
+            None if label == INCOMPLETE_RESPONSE => Some(Self::Incomplete),
+            None => Self::of_label(label),
+        }
+    }
+
+    /// The failure behind an error of a socket.
+    #[must_use]
+    pub fn of_socket(error: &io::Error) -> Option<Self> {
+        Some(match error.kind() {
+            ErrorKind::ConnectionRefused => Self::Refused,
+            ErrorKind::HostUnreachable
+            | ErrorKind::NetworkUnreachable
+            | ErrorKind::NetworkDown
+            | ErrorKind::TimedOut => Self::Unreachable,
+            ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::UnexpectedEof => Self::Closes,
+            _ => return None,
         })
     }
 }
+
+/// Why an attempt got no response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FailureDetail {
+    /// What the client is told.
+    pub reason: Reason,
+    /// What the operator is told. `None`: the reason does not say how the backend has failed.
+    pub failure: Option<Failure>,
+    /// Says more than the reason. Clients get these words, so they have no names.
+    pub words: Option<&'static str>,
+}
+
+impl From<Reason> for FailureDetail {
+    fn from(reason: Reason) -> Self {
+        Self { reason, failure: Failure::of_reason(reason), words: None }
+    }
+}
+
+/// The error of a health check or of another question to a backend. The code that meets the error sets `failure`, and
+/// the diagnosis never reads `message`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackendError {
+    /// `None`: the error is of no known kind.
+    pub failure: Option<Failure>,
+    /// The error in words, for operators.
+    pub message: String,
+}
+
+impl BackendError {
+    /// An error of this kind.
+    pub fn new(failure: impl Into<Option<Failure>>, message: impl fmt::Display) -> Self {
+        Self { failure: failure.into(), message: message.to_string() }
+    }
+
+    /// The same error, with a place such as an address before its message.
+    #[must_use]
+    pub fn at(self, place: impl fmt::Display) -> Self {
+        Self { message: format!("{place}: {}", self.message), ..self }
+    }
+}
+
+impl From<io::Error> for BackendError {
+    fn from(error: io::Error) -> Self {
+        Self::new(Failure::of_socket(&error), error)
+    }
+}
+
+impl fmt::Display for BackendError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for BackendError {}

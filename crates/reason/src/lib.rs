@@ -134,6 +134,8 @@ reasons! {
     OwnerDown: 503, "owner_down", "The backend that owns the key is down";
     /// The pool has no failover, and the request would read or write a key at a backend that does not own that key.
     SeveralOwners: 400, "several_owners", "The request names keys of different backends";
+    /// The connection begins with a header of the PROXY protocol, and the listener expects none.
+    UnexpectedProxyHeader: 400, "unexpected_proxy_header", "This port does not expect the PROXY protocol";
 }
 
 impl Reason {
@@ -173,6 +175,7 @@ impl Reason {
             | Self::RewriteRefused
             | Self::MalformedRequest
             | Self::TlsRequired
+            | Self::UnexpectedProxyHeader
             | Self::RequestBody
             | Self::RequestTimeout
             | Self::BodyTooLarge

@@ -220,6 +220,7 @@ impl Cluster {
             if let Some((_, replies)) = probe.take(io) {
                 *result = Some(
                     replies
+                        .map_err(|error| error.message)
                         .and_then(read_nodes)
                         .map_err(|problem| format!("{}: {problem}", endpoint.address)),
                 );

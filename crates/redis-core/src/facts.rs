@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringway_control::backends::{Backend, POD_IS_GONE, RING_NAME_LABEL, ZONE_OF_BACKENDS};
+use ringway_reason::failure::Failure;
 use ringway_resp::command::CommandTable;
 use ringway_resp::keys::KeyRules;
 use ringway_topology::{KeyHasher, Map, NodeEntry, NodeId, NodeIndex, Partition, ZoneName};
@@ -94,6 +95,8 @@ pub struct Commands {
 pub struct ServerFacts {
     /// Whether the server may get commands.
     pub verdict: Verdict,
+    /// How the server fails, if it fails in a known way.
+    pub failure: Option<Failure>,
     /// Since when the server has been waiting for the record in force. It gets no commands with keys meanwhile.
     pub held_since: Option<Duration>,
     /// Only a move holds the server, to switch some of its keys. Its fence waits for open transactions.

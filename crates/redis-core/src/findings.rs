@@ -364,7 +364,7 @@ fn of_identity(settings: &Settings, keeper: &Keeper, watcher: &Watcher) -> Optio
     let (name, address) = (watcher.name(), watcher.endpoint.address);
     let problem = |code, fault: String, remedy: String| Finding::problem(code, backend(name), fault, remedy);
     if let Err(trouble) = &watcher.report {
-        let failure = Failure::of_error(&trouble.problem);
+        let failure = trouble.failure;
         let remedy = match trouble.kind {
             _ if watcher.is_unconfirmed() => {
                 "list it if it belongs to this pool; otherwise commit the list with `--abandon-keys`, which leaves it out"
@@ -375,9 +375,6 @@ fn of_identity(settings: &Settings, keeper: &Keeper, watcher: &Watcher) -> Optio
             }
             TroubleKind::Unreadable => {
                 format!("upgrade this proxy; or delete a damaged record by {DELETE_RECORD}")
-            }
-            _ if trouble.problem.contains("max number of clients") => {
-                "raise its `maxclients`, or find what holds its connections by `CLIENT LIST`".to_owned()
             }
             TroubleKind::Replica => {
                 "list the address of its primary, or make it the primary by `REPLICAOF NO ONE`".to_owned()

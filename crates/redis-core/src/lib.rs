@@ -51,7 +51,7 @@ pub use keeper::CommitError;
 pub use login::{DEFAULT_USER, Login, LoginHistory, Password, hello, is_wrong_password};
 pub use mover::{MoveOptions, Preview, scripts as mover_scripts};
 pub use placement::place;
-pub use probe::{Address, Ask, AskFailure, Channel, Endpoint, Exchange, SILENCE_PROBLEM, is_forbidden};
+pub use probe::{Address, Ask, AskFailure, Channel, Endpoint, Exchange, is_forbidden};
 pub use ringway_control::backends::{Backend, Observation};
 pub use routing::Locator;
 pub use settings::Settings;

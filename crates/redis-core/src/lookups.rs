@@ -87,7 +87,8 @@ mod tests {
         while let Some(Output::Ask(ask)) = io.outputs.pop_front() {
             let endpoint = result.map(|host| Endpoint { address: ([10, 0, 0, host], 0).into(), host: None });
             let exchange = endpoint.map(|endpoint| Exchange { endpoint, replies: Vec::new() });
-            io.results.insert(ask.channel, exchange.ok_or_else(String::new));
+            io.results
+                .insert(ask.channel, exchange.ok_or_else(|| crate::AskFailure::new(None, "no address")));
         }
         lookups.observe(io);
         lookups.resolve(io.now, "a.example")

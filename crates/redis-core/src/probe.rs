@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use ringway_control::backends::Backend;
+use ringway_reason::failure::BackendError;
 use ringway_resp::reply::Reply;
 use ringway_resp::write;
 use ringway_topology::NodeId;
@@ -62,9 +63,7 @@ pub struct Exchange {
 }
 
 /// Why an [`Ask`] has no replies, as a sentence about the server. The commands may have been executed.
-pub type AskFailure = String;
-/// The [`AskFailure`] of a server that has accepted the connection, and has not replied in time.
-pub const SILENCE_PROBLEM: &str = "it does not respond";
+pub type AskFailure = BackendError;
 
 /// The supervisor's contact with its driver.
 #[derive(Default)]

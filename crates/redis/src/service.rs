@@ -12,6 +12,7 @@ use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use ringway_backends::{CheckConnector, DoubtedHosts, ListFilter};
 use ringway_net::counters::ConnectionEnd;
 use ringway_net::edge::{Listener, ListenerOptions};
+use ringway_reason::failure::{BackendError, Failure};
 use ringway_reason::finding::Finding;
 use ringway_redis_core::link::AbandonedConnections;
 use ringway_redis_core::replicas::Replicas;
@@ -337,14 +338,14 @@ impl Service {
 
     /// Why a server gets no commands. `None` if it does, or if that is not known yet.
     #[must_use]
-    pub fn why_unusable(&self, id: &NodeId) -> Option<String> {
+    pub fn why_unusable(&self, id: &NodeId) -> Option<BackendError> {
         let facts = self.shared.facts.borrow().clone().ok()?;
         match facts.servers.get(id) {
-            Some(server) => Some(server.verdict.obstacle()?.1.to_owned()),
+            Some(server) => Some(BackendError::new(server.failure, server.verdict.obstacle()?.1)),
             // The map follows a commit a moment later.
-            None if facts.stamp.is_some() => Some("it has left the pool".to_owned()),
+            None if facts.stamp.is_some() => Some(BackendError::new(Failure::Down, "it has left the pool")),
             // A stopped server gets no health checks.
-            None => Some(facts.verdict_of_unlisted(false).obstacle()?.1.to_owned()),
+            None => Some(BackendError::new(Failure::Down, facts.verdict_of_unlisted(false).obstacle()?.1)),
         }
     }
 

@@ -86,7 +86,14 @@ const RULES: &[Rule] = &[
     // `ringway-control` only re-exports `row_move` of `ringway-table`.
     pure(
         "ringway-control",
-        &["ringway-codec", "ringway-gossip", "ringway-ownership", "ringway-table", "ringway-topology"],
+        &[
+            "ringway-codec",
+            "ringway-gossip",
+            "ringway-ownership",
+            "ringway-reason",
+            "ringway-table",
+            "ringway-topology",
+        ],
         &[ERRORS, HASH, RINGS, SNAPSHOT, AEAD],
     ),
     pure(
@@ -133,7 +140,14 @@ const RULES: &[Rule] = &[
     // `ringway-backends` uses only the clock of `ringway-member`.
     shell(
         "ringway-backends",
-        &["ringway-client", "ringway-control", "ringway-member", "ringway-net", "ringway-topology"],
+        &[
+            "ringway-client",
+            "ringway-control",
+            "ringway-member",
+            "ringway-net",
+            "ringway-reason",
+            "ringway-topology",
+        ],
     ),
     // `ringway-net` knows no protocol either. `sources.rs` checks that it names none.
     shell("ringway-net", &["ringway-reason"]),

@@ -10,6 +10,7 @@ mod stores;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 
+use ringway_reason::failure::Failure;
 use ringway_topology::Algorithm;
 use serde::{Deserialize, Serialize};
 
@@ -577,6 +578,9 @@ pub struct BackendsView {
     pub missing: Vec<String>,
     /// The problem of each backend whose last health check failed.
     pub failing: BTreeMap<String, String>,
+    /// The kind of each of these problems, such as `connection_refused`, if it has a known one.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty", default)]
+    pub failures: BTreeMap<String, String>,
     /// For each backend in its slow start, the elapsed time in percent.
     #[serde(skip_serializing_if = "BTreeMap::is_empty", default)]
     pub warming: BTreeMap<String, u32>,
@@ -612,6 +616,11 @@ pub struct CompanionView {
 }
 
 impl BackendsView {
+    /// How a backend in [`Self::failing`] fails its health check.
+    pub(crate) fn failure_of(&self, id: &str) -> Failure {
+        self.failures.get(id).and_then(|label| Failure::of_label(label)).unwrap_or(Failure::Unhealthy)
+    }
+
     /// The protocol of the servers.
     pub fn protocol(&self) -> ProtocolView {
         self.protocol.clone().unwrap_or_default()

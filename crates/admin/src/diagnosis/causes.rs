@@ -66,6 +66,8 @@ fn parents(parts: &[Part<'_>]) -> Vec<Option<usize>> {
         let pool = &index[&effect.view.pool];
         let candidates: Vec<_> = match effect.backends() {
             [] => pool.values().collect(),
+            // A healthy server reports the state of its whole cluster.
+            _ if effect.code == Code::ClusterFault => pool.values().collect(),
             names => names.iter().map(Some).chain([None]).filter_map(|name| pool.get(&name)).collect(),
         };
         candidates.into_iter().flatten().copied().find(|at| parts[*at].explains(effect))
@@ -121,6 +123,10 @@ impl<'f> Part<'f> {
                 true
             }
             (DiskFull, DiskFull) | (Slow | LongQueue, Slow) | (LongQueue, ClientsGiveUp) => is_narrower,
+            (BackendUnusable, ClusterFault) => effect.view.node.is_some(),
+            (ClusterFault, ClusterFault) => {
+                self.view.is_problem() && self.view.node.is_none() && effect.view.node.is_some()
+            }
             (Refusals, BackendRejects) => self.is_error(),
             (RequestsRejected, BackendRejects) => true,
             (BackendDown | NotChecked, RequestsRejected) => self.failure == Some(Failure::CheckMisread),

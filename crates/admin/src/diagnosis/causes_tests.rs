@@ -16,6 +16,18 @@ fn titles(findings: &[FindingView]) -> Vec<String> {
 }
 
 #[test]
+fn healthy_servers_that_report_a_broken_cluster_are_effects_of_its_cause() {
+    let reports = ["r1", "r2"].map(|id| finding(Code::ClusterFault, id, None));
+    for cause in
+        [finding(Code::BackendUnusable, "r3", Some(Failure::Refused)), finding(Code::ClusterFault, "", None)]
+    {
+        let findings = [&reports[..], std::slice::from_ref(&cause)].concat();
+        let [only] = &causes(&findings)[..] else { panic!("{:?}", titles(&findings)) };
+        assert_eq!((&only.summary.code, &only.summary.node), (&cause.code, &cause.node));
+    }
+}
+
+#[test]
 fn backends_with_the_same_failure_share_one_cause_with_its_effects() {
     let mut findings = vec![finding(Code::HealthIgnored, "", None), finding(Code::Slow, "", None)];
     for node in ["a", "b", "c", "d", "e"] {
@@ -95,18 +107,6 @@ fn refusals_with_a_status_code_explain_the_backend_that_rejects_most() {
 }
 
 #[test]
-fn health_check_that_a_backend_cannot_read_is_no_wrong_path() {
-    for (problem, failure) in [
-        ("400 Bad Request", Failure::CheckMisread),
-        ("415 Unsupported Media Type", Failure::CheckMisread),
-        ("the backend has reset the check (stream error)", Failure::CheckMisread),
-        ("404 Not Found", Failure::CheckRejected),
-    ] {
-        assert_eq!(Failure::of_error(&format!("GET /up at 127.0.0.1:400: {problem}")), Some(failure));
-    }
-}
-
-#[test]
 fn ended_failures_come_after_those_that_go_on() {
     let findings = [("a", Failure::Ended), ("b", Failure::Errors)]
         .map(|(id, it)| finding(Code::BackendFails, id, Some(it)));
@@ -153,17 +153,6 @@ fn random_findings_keep_their_codes_and_their_worst_level_and_form_no_cycle() {
                 "{findings:?}"
             );
         }
-    }
-}
-
-#[test]
-fn failure_of_a_health_check_does_not_depend_on_its_path() {
-    for path in ["/", "/TLS", "/password/unreachable"] {
-        let failure = |status| Failure::of_error(&format!("GET {path} at 10.0.0.1:404: {status}"));
-        assert_eq!(
-            (failure("404 Not Found"), failure("503 Service Unavailable")),
-            (Some(Failure::CheckRejected), None)
-        );
     }
 }
 

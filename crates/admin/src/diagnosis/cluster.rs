@@ -114,9 +114,12 @@ pub(super) fn stopped_owners(members: &MembersView, map: &MapView, reported: &[F
 
 fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Finding {
     let failed_check = members.backends.as_ref().and_then(|backends| backends.failing.get(&node.id));
-    let check = failed_check
-        .filter(|_| node.health != "left")
-        .map(|error| (error, Failure::of_error(error).unwrap_or(Failure::Unhealthy)));
+    let check = match &members.backends {
+        Some(backends) if node.health != "left" => {
+            failed_check.map(|error| (error, backends.failure_of(&node.id)))
+        }
+        _ => None,
+    };
     let state = match check {
         Some((_, failure)) => failure.headline(&node.id, false),
         None => format!("{} {}", node.id, text::state_of(&node.health)),

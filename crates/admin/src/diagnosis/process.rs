@@ -5,7 +5,6 @@ use std::time::{Duration, SystemTime};
 
 use ringway_control::ClusterView;
 use ringway_control::backends::{OwnerChanges, RenamedBackend, UnresolvedBackend, UnusableEntry};
-use ringway_reason::failure::Failure;
 use ringway_reason::finding::{Code, Finding, Severity, Subject};
 
 use super::latency::LatencyHistory;
@@ -129,10 +128,11 @@ pub(super) fn findings(own: &OwnFacts<'_>, members: &MembersView, map: &MapView)
 fn unchecked_servers(members: &MembersView, map: &MapView) -> Option<Finding> {
     map.nodes.iter().find(|node| node.health == "alive")?;
     let fault = "no backend has passed a health check yet";
-    let Some((id, error)) = members.backends.as_ref()?.failing.first_key_value() else {
+    let backends = members.backends.as_ref()?;
+    let Some((id, error)) = backends.failing.first_key_value() else {
         return Some(Finding::problem(Code::NotChecked, Subject::Pool, fault, "wait a moment"));
     };
-    let failure = Failure::of_error(error).unwrap_or(Failure::Unhealthy);
+    let failure = backends.failure_of(id);
     let finding = Finding::problem(
         Code::NotChecked,
         Subject::Pool,

@@ -5,6 +5,7 @@ mod loops;
 mod outage;
 mod overload;
 mod queues;
+mod recovery;
 mod rejections;
 mod unseen;
 
@@ -12,6 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use ringway_dispatch::PoolProtocol;
+use ringway_dispatch::metrics::worker::{FailureCause, LastFailure};
 use ringway_dispatch::metrics::{ClassCounts, Handshakes, LostLogLines};
 use ringway_proxy::FailureLimits;
 use ringway_proxy::metrics::{
@@ -19,7 +21,7 @@ use ringway_proxy::metrics::{
 };
 use ringway_reason::Reason;
 use ringway_reason::advice::{Advice, REMOVED_ROW};
-use ringway_reason::failure::Failure;
+use ringway_reason::failure::{Failure, FailureDetail};
 use ringway_reason::finding::{Clues, Code, Finding, Severity, Subject};
 
 use crate::api::MinuteView;
@@ -57,6 +59,8 @@ pub(crate) struct RequestHistory {
     last_saturation_at: Duration,
     /// When each backend was last down, if that was in the time of the samples.
     last_down_at: BTreeMap<String, Duration>,
+    /// When an attempt at each backend last failed, if that was in the time of the samples.
+    last_failed_at: BTreeMap<String, Duration>,
     /// [`Self::judge_successes`] at the last look.
     have_successes_stopped: bool,
     /// The finding about overloaded nodes.
@@ -186,6 +190,11 @@ impl RequestHistory {
         if latest.all.failed() > self.latest.all.failed() {
             self.last_failure_at = now;
         }
+        for (id, counts) in &latest.servers {
+            if counts.failed() > self.latest.servers.get(id).map_or(0, |before| before.failed()) {
+                self.last_failed_at.insert(id.clone(), now);
+            }
+        }
         if latest.all.overload_refusals > self.latest.all.overload_refusals {
             self.last_overload_at = now;
         }
@@ -205,8 +214,10 @@ impl RequestHistory {
             unit,
         };
         let (failures, overload) = (judge.failures(), judge.overloaded_nodes());
-        let bypassed =
-            totals.nodes.iter().filter_map(|(id, node)| judge.bypassed_server(id, node.last_failure));
+        let bypassed = totals
+            .nodes
+            .iter()
+            .filter_map(|(id, node)| judge.bypassed_server(id, node.last_failure.map(|last| last.cause)));
         let bypassed = bypassed.filter(|finding| !failures.contains_key(&finding.subject));
         let of_process = judge.saturated_workers().into_iter().chain(judge.refused_connections());
         self.others = of_process
@@ -226,19 +237,6 @@ impl RequestHistory {
         let ended = before.keys().filter(|subject| !self.failures.contains_key(subject));
         let began = self.failures.values().filter(|finding| !before.contains_key(&finding.subject));
         ended.cloned().map(FailureChange::Ended).chain(began.cloned().map(FailureChange::Began)).collect()
-    }
-
-    /// Records the backends that fail their health checks at the time `now`.
-    pub(crate) fn note_down<'b>(&mut self, now: Duration, backends: impl Iterator<Item = &'b str>) {
-        let oldest_at = self.samples.front().map(|sample| sample.at).unwrap_or_default();
-        self.last_down_at.retain(|_, at| *at >= oldest_at);
-        self.last_down_at.extend(backends.map(|id| (id.to_owned(), now)));
-    }
-
-    /// The first sample since a backend has come up again.
-    fn first_since_recovery(&self, backend: &str) -> Option<&Sample> {
-        let down_at = self.last_down_at.get(backend)?;
-        self.samples.iter().find(|sample| sample.at > *down_at)
     }
 
     /// Keeps the totals for the figures of the last minute, and judges nothing.
@@ -389,26 +387,6 @@ impl<'j> Judge<'j> {
             .collect()
     }
 
-    /// A finding outlasts its failures. They have ended if the latest requests would have had several at the same share.
-    fn mark_ended(&self, finding: Finding) -> Finding {
-        let subject = &finding.subject;
-        let (Some(all), Some(before)) = (self.recent(subject), self.history.samples.iter().nth_back(1))
-        else {
-            return finding;
-        };
-        let latest = self.latest.counts(subject).since(before.counts(subject));
-        // Retries and a backup hide failed attempts from the clients.
-        let attempts = |sample: &Sample| sample.servers.values().map(|counts| counts.failed()).sum::<u64>();
-        let are_hidden = *subject == Subject::Pool && attempts(self.latest) > attempts(before);
-        if are_hidden
-            || latest.failed() > 0
-            || latest.requests * all.counts.failed() <= FAILURES_MIN * all.counts.requests
-        {
-            return finding;
-        }
-        Finding { remedy: Some(Failure::Ended.step(false)), ..finding }.with_failure(Failure::Ended)
-    }
-
     fn has_table(&self, route: &Subject) -> bool {
         route_of(route).is_some_and(|name| self.standards.table_routes.contains(&name))
     }
@@ -455,16 +433,32 @@ impl<'j> Judge<'j> {
     /// How most of the failed attempts at a server have failed.
     fn failure_of(&self, id: &str, recent: &Recent<'_>) -> Failure {
         let Counts { errors, incomplete, unanswered, .. } = recent.counts;
-        let last = self.nodes.get(id).map_or("", |node| node.last_failure);
-        let main = self.main_cause(None, recent).map(|(key, _)| (key.1, self.causes[key].example.as_str()));
         if unanswered > errors {
-            let example = main.filter(|(label, _)| *label == last).map_or("", |(_, example)| example);
-            return Failure::of_cause(last, example)
-                .or_else(|| Failure::of_error(last))
-                .unwrap_or(Failure::Silent);
+            return self.last_failure(id).and_then(|detail| detail.failure).unwrap_or(Failure::Silent);
         }
-        let status = main.and_then(|(label, _)| Failure::of_label(label));
+        let status = self.main_cause(None, recent).and_then(|(key, _)| Failure::of_label(key.1));
         if incomplete * 2 > errors { Failure::Incomplete } else { status.unwrap_or(Failure::Errors) }
+    }
+
+    fn last_failure(&self, id: &str) -> Option<FailureDetail> {
+        match self.nodes.get(id)?.last_failure?.cause {
+            FailureCause::Backend(detail) => Some(detail),
+            FailureCause::Path => None,
+        }
+    }
+
+    /// The failure behind the errors with this label. The latest failed attempt with that reason knows more than the label.
+    fn failure_behind(&self, label: &str) -> Option<Failure> {
+        let details = self.nodes.values().filter_map(|node| match node.last_failure? {
+            LastFailure { at, cause: FailureCause::Backend(detail) } if detail.reason.label() == label => {
+                Some((at, detail))
+            }
+            _ => None,
+        });
+        match details.max_by_key(|(at, _)| *at) {
+            Some((_, detail)) => detail.failure,
+            None => Failure::of_cause(label),
+        }
     }
 
     /// The finding about all requests, or those of a route. The one of `servers` that has most failures is named.
@@ -511,7 +505,7 @@ impl<'j> Judge<'j> {
             {
                 suspects.first().map(|(id, recent)| self.failure_of(id, recent))
             }
-            Some((key, _)) => Failure::of_cause(key.1, &self.causes[key].example),
+            Some((key, _)) => self.failure_behind(key.1),
         };
         let of_suspects = failure.filter(|_| !suspects.is_empty());
         let step = of_suspects.filter(|_| main.is_some() || !are_alike).map(|it| it.step(suspects.len() > 1));

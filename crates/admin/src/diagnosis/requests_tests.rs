@@ -13,6 +13,10 @@ pub(super) fn list_proxy() -> Standards<'static> {
     }
 }
 
+fn last_failure(detail: FailureDetail) -> Option<LastFailure> {
+    Some(LastFailure { at: tokio::time::Instant::now(), cause: FailureCause::Backend(detail) })
+}
+
 fn warnings_of(history: &RequestHistory) -> Vec<Finding> {
     history.findings().into_iter().filter(Finding::is_warning).collect()
 }
@@ -336,7 +340,9 @@ fn bypassed_server_is_named_until_it_succeeds() {
         let is_probed = (100..300).contains(at) && at.is_multiple_of(30);
         let (well, failed) = (if (100..300).contains(at) { 0 } else { 100 }, u64::from(is_probed));
         let server = totals.nodes.entry("b".to_owned()).or_default();
-        (server.ejections, server.last_failure) = (server.ejections + failed, "wrong certificate");
+        server.ejections += failed;
+        let detail = FailureDetail { words: Some("wrong certificate"), ..Reason::UpstreamCertificate.into() };
+        server.last_failure = last_failure(detail);
         second(&mut history, &mut totals, *at, &[("a", 100, 0, 0), ("b", well, 0, failed)]);
         history
             .findings()
@@ -384,7 +390,7 @@ fn streams_that_broke_a_minute_ago_are_only_a_warning() {
 #[test]
 fn server_that_misses_deadlines_is_reported_with_that_cause() {
     let (mut history, mut totals) = (RequestHistory::default(), TrafficTotals::default());
-    totals.nodes.entry("a".to_owned()).or_default().last_failure = Reason::Deadline.label();
+    totals.nodes.entry("a".to_owned()).or_default().last_failure = last_failure(Reason::Deadline.into());
     (0..3).for_each(|at| _ = second(&mut history, &mut totals, at, &[("a", 1, 0, 9)]));
     assert!(history.findings()[0].to_string().contains("check the clients' deadlines"));
 }
@@ -474,7 +480,7 @@ fn failures_are_an_ongoing_outage_only_while_most_requests_fail() {
 
 #[test]
 fn refusals_are_a_problem_if_they_have_taken_the_place_of_the_successes() {
-    for (successes_before, successes_after, expected) in [(10, 0, 1), (10, 10, 0), (0, 0, 0)] {
+    for (successes_before, successes_after, expected) in [(10, 0, 1), (10, 10, 0), (0, 10, 0)] {
         let (mut history, mut totals) = (RequestHistory::default(), TrafficTotals::default());
         for at in 0..100 {
             let (successes, refusals) = if at < 50 { (successes_before, 0) } else { (successes_after, 500) };
@@ -484,6 +490,47 @@ fn refusals_are_a_problem_if_they_have_taken_the_place_of_the_successes() {
         }
         assert_eq!(history.findings().len(), 1);
         assert_eq!(faults(&history).len(), expected, "{successes_before}, {successes_after}");
+    }
+}
+
+#[test]
+fn nearly_all_refused_since_the_start_is_a_problem_after_a_minute() {
+    // `None`: the proxy refuses the requests itself.
+    for (status, is_problem) in [(None, true), (Some(403), true), (Some(404), true), (Some(301), false)] {
+        let mut history = RequestHistory::default();
+        let mut totals = TrafficTotals::default();
+        for at in 0..80 {
+            // A monitor succeeds now and then.
+            totals.requests += 10 + u64::from(at % 10 == 0);
+            match status {
+                Some(status) => *totals.rejections.entry(status).or_default() += 10,
+                None => add_cause(&mut totals, NO_ROUTE, "no_route", 10, true),
+            }
+            history.add(Duration::from_secs(at), &totals, list_proxy());
+            assert_eq!(faults(&history).len(), usize::from(is_problem && at >= 60), "{status:?} at {at} s");
+        }
+    }
+}
+
+#[test]
+fn failures_of_an_outage_have_ended_as_soon_as_no_backend_is_down() {
+    for requests_afterwards in [0, 10] {
+        let mut history = RequestHistory::default();
+        let mut totals = TrafficTotals::default();
+        totals.nodes.entry("b".to_owned()).or_default().last_failure =
+            last_failure(Reason::UpstreamRefused.into());
+        for at in 0..30 {
+            let is_down = (3..20).contains(&at);
+            let b = if at < 20 { ("b", 0, 0, 10) } else { ("b", requests_afterwards, 0, 0) };
+            history.note_down(Duration::from_secs(at), is_down.then_some("b").into_iter());
+            second(&mut history, &mut totals, at, &[("a", 10, 0, 0), b]);
+            if at > 0 {
+                let expected = if at < 20 { Failure::Refused } else { Failure::Ended };
+                let findings = history.findings();
+                let of_b = findings.iter().find(|it| it.subject.backend() == Some("b"));
+                assert_eq!(of_b.and_then(|it| it.clues.failure), Some(expected), "at {at} s: {findings:?}");
+            }
+        }
     }
 }
 

@@ -1,17 +1,16 @@
 //! Health checks over HTTP/2: a request for a path, or a call of `grpc.health.v1`.
 
 use std::any::Any;
-use std::error::Error;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
 use h2::RecvStream;
 use http::{HeaderMap, HeaderValue, Request, Response, header, request};
+use ringway_reason::failure::{BackendError, Failure};
 use tokio::net::TcpStream;
 
 use super::{CheckStream, HttpProbe};
-
-type Failure = Box<dyn Error + Send + Sync>;
 
 /// Largest body of a response to a health call. A usual one has 7 bytes.
 const RESPONSE_BYTES_MAX: usize = 1 << 10;
@@ -21,16 +20,12 @@ pub(super) async fn check_status(
     probe: &HttpProbe,
     address: SocketAddr,
     stream: Box<dyn CheckStream>,
-) -> Result<(), String> {
+) -> Result<(), BackendError> {
     let host = authority(probe.host.as_ref(), address);
     let request =
         Request::builder().method(&probe.method).uri(format!("{}://{host}{}", scheme(&*stream), probe.path));
-    let judge = |response: Response<RecvStream>| async move {
-        let is_expected = probe.statuses.iter().any(|range| range.contains(&response.status().as_u16()));
-        if is_expected { Ok(()) } else { Err(response.status().to_string().into()) }
-    };
-    let result = exchange(stream, request, Bytes::new(), judge).await;
-    result.map_err(|problem| format!("{} {} at {address}: {problem}", probe.method, probe.path))
+    let judge = |response: Response<RecvStream>| async move { probe.judge(response.status()) };
+    exchange(stream, request, Bytes::new(), judge).await
 }
 
 pub(super) async fn check_service(
@@ -38,23 +33,25 @@ pub(super) async fn check_service(
     host: Option<&HeaderValue>,
     address: SocketAddr,
     stream: Box<dyn CheckStream>,
-) -> Result<(), String> {
+) -> Result<(), BackendError> {
     let host = authority(host, address);
     let request = Request::post(format!("{}://{host}/grpc.health.v1.Health/Check", scheme(&*stream)))
         .header(header::CONTENT_TYPE, "application/grpc")
         .header(header::TE, "trailers");
     let judge = |response: Response<RecvStream>| async move {
-        let ((head, mut frames), mut body) = (response.into_parts(), Vec::new());
+        let (head, mut frames) = response.into_parts();
+        let mut body = Vec::new();
         while let Some(data) = frames.data().await {
-            body.extend(data?);
+            body.extend(data.map_err(error_of_call)?);
             if body.len() > RESPONSE_BYTES_MAX {
-                return Err("the response is too long".into());
+                return Err(BackendError::new(Failure::Invalid, "the response is too long"));
             }
         }
-        Ok(serving_status(&frames.trailers().await?.unwrap_or(head.headers), &body)?)
+        let trailers = frames.trailers().await.map_err(error_of_call)?;
+        serving_status(&trailers.unwrap_or(head.headers), &body)
     };
     let result = exchange(stream, request, health_request(service), judge).await;
-    result.map_err(|problem| format!("grpc.health.v1 at {address}: {problem}"))
+    result.map_err(|error| error.at(format_args!("grpc.health.v1 at {address}")))
 }
 
 fn authority(host: Option<&HeaderValue>, address: SocketAddr) -> String {
@@ -67,31 +64,53 @@ fn scheme(stream: &dyn CheckStream) -> &'static str {
 }
 
 /// Sends one request, and drives its connection until `judge` has read the response.
-async fn exchange<F: Future<Output = Result<(), Failure>>>(
+async fn exchange<F: Future<Output = Result<(), BackendError>>>(
     stream: Box<dyn CheckStream>,
     request: request::Builder,
     body: Bytes,
     judge: impl FnOnce(Response<RecvStream>) -> F,
-) -> Result<(), Failure> {
-    let request = request.header(header::USER_AGENT, super::USER_AGENT).body(())?;
+) -> Result<(), BackendError> {
+    let request = request
+        .header(header::USER_AGENT, super::USER_AGENT)
+        .body(())
+        .map_err(|error| BackendError::new(None, error))?;
     let handshake =
         h2::client::Builder::new().enable_push(false).max_header_list_size(HEAD_BYTES_MAX).handshake(stream);
-    let (mut sender, connection) = handshake.await?;
+    let (mut sender, connection) = handshake.await.map_err(error_of_call)?;
     let is_plain_request = body.is_empty();
-    let (response, mut upload) = sender.send_request(request, is_plain_request)?;
+    let (response, mut upload) = sender.send_request(request, is_plain_request).map_err(error_of_call)?;
     if !is_plain_request {
-        upload.send_data(body, true)?;
+        upload.send_data(body, true).map_err(error_of_call)?;
     }
-    let no_response = |error: h2::Error| match error.is_reset() && error.is_remote() {
-        true if is_plain_request => format!("the backend has reset the check ({error})"),
-        true => format!("the stream was reset ({error})"),
-        false => format!("no response over HTTP/2 ({error}); check `upstream.protocol`"),
+    let no_response = |error: h2::Error| {
+        // A server of gRPC resets a request that is no call.
+        if is_plain_request && error.is_reset() && error.is_remote() {
+            return BackendError::new(
+                Failure::CheckMisread,
+                format!("the backend has reset the check ({error})"),
+            );
+        }
+        error_of_call(error)
     };
     let mut verdict = std::pin::pin!(async { judge(response.await.map_err(no_response)?).await });
     tokio::select! {
         verdict = &mut verdict => verdict,
         _ = connection => verdict.await,
     }
+}
+
+fn error_of_call(error: h2::Error) -> BackendError {
+    if error.is_reset() && error.is_remote() {
+        return BackendError::new(Failure::Resets, format!("the stream was reset ({error})"));
+    }
+    // h2 keeps only the kind and the words of a stream's error. With TLS 1.3, a refusal arrives after the handshake.
+    if error.get_io().is_some_and(|cause| cause.kind() == ErrorKind::InvalidData) {
+        return BackendError::new(Failure::Tls, format!("TLS fails after the handshake ({error})"));
+    }
+    BackendError::new(
+        Failure::Invalid,
+        format!("no response over HTTP/2 ({error}); check `upstream.protocol`"),
+    )
 }
 
 /// A `HealthCheckRequest` with the prefix of a gRPC message. The name is its field 1.
@@ -107,15 +126,18 @@ fn health_request(service: &str) -> Bytes {
 }
 
 /// Reads a `HealthCheckResponse`. The status is its field 1.
-fn serving_status(trailers: &HeaderMap, body: &[u8]) -> Result<(), String> {
+fn serving_status(trailers: &HeaderMap, body: &[u8]) -> Result<(), BackendError> {
     let code = trailers.get("grpc-status").and_then(|code| code.to_str().ok()?.parse::<u8>().ok());
+    let rejected = |message| BackendError::new(Failure::CheckRejected, message);
     Err(match (code, body) {
         (Some(0), [0, _, _, _, _, 0x08, 1, ..]) => return Ok(()),
-        (Some(0), _) => "the backend is not SERVING".to_owned(),
-        (Some(5), _) => "the backend does not know the name in `health.service`".to_owned(),
-        (Some(12), _) => "the backend has no health service; add one, or set `check: tcp`".to_owned(),
-        (Some(code), _) => format!("the call has failed with the status {code}"),
-        (None, _) => "the response has no gRPC status".to_owned(),
+        (Some(0), _) => BackendError::new(Failure::Unhealthy, "the backend is not SERVING"),
+        (Some(5), _) => rejected("the backend does not know the name in `health.service`"),
+        (Some(12), _) => rejected("the backend has no health service; add one, or set `check: tcp`"),
+        (Some(code), _) => {
+            BackendError::new(Failure::Unhealthy, format!("the call has failed with the status {code}"))
+        }
+        (None, _) => BackendError::new(Failure::Invalid, "the response has no gRPC status"),
     })
 }
 

@@ -12,6 +12,7 @@ use ringway_control::backends::{
 };
 use ringway_net::descriptors::DescriptorLimits;
 use ringway_net::random;
+use ringway_reason::failure::BackendError;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -93,13 +94,13 @@ impl Checker {
         now: Duration,
         check: Check<'_>,
         may_keep: bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), BackendError> {
         let result = self.check(now, check, may_keep).await;
         self.patience.end_check(result.is_ok());
         result
     }
 
-    async fn check(&mut self, now: Duration, check: Check<'_>, may_keep: bool) -> Result<(), String> {
+    async fn check(&mut self, now: Duration, check: Check<'_>, may_keep: bool) -> Result<(), BackendError> {
         let Check { health, order, connector } = check;
         let choice = self.reuse.begin(now, may_keep && connector.refusal(order).is_none(), random::word());
         if let Probe::Http(probe) = &health.probe
@@ -162,7 +163,8 @@ impl Check<'_> {
         }
         stream.write_all(request.as_bytes()).await.map_err(no_response)?;
         stream.flush().await.map_err(no_response)?;
-        let judge = |status| probe.judge(self.health.address(self.order), status);
+        let address = self.health.address(self.order);
+        let judge = |status| probe.judge(status).map_err(|error| probe.locate(error, address));
         let mut bytes = Vec::with_capacity(USUAL_RESPONSE_BYTES);
         while bytes.len() < RESPONSE_BYTES_MAX && stream.read_buf(&mut bytes).await.map_err(no_response)? > 0
         {

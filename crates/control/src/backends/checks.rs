@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use ringway_reason::failure::{BackendError, Failure};
 use ringway_topology::{Health, NodeId};
 
 use super::Backend;
@@ -85,7 +86,7 @@ pub(super) struct BackendHealth {
     /// The last check that has ended.
     pub(super) last_check: Option<LastCheck>,
     /// Why the last check failed, if it did.
-    pub(super) problem: Option<String>,
+    pub(super) problem: Option<BackendError>,
     /// When its health last changed.
     pub(super) since: Duration,
 }
@@ -145,7 +146,10 @@ impl Checks {
         for listed @ Backend { id, address, host, .. } in backends {
             let is_stopped = listed.stop_reason().is_some();
             let is_same = |it: &BackendHealth| {
-                let stop_reason = it.problem.as_deref().filter(|_| it.is_stopped);
+                let stop_reason = match &it.problem {
+                    Some(problem) if it.is_stopped => Some(problem.message.as_str()),
+                    _ => None,
+                };
                 (it.address, &it.host, stop_reason) == (*address, host, listed.stop_reason())
             };
             let is_new = checks_joins && !is_stopped && !previous.contains_key(id);
@@ -166,7 +170,7 @@ impl Checks {
                 round: None,
                 check_began: now,
                 last_check: None,
-                problem: listed.stop_reason().map(str::to_owned),
+                problem: listed.stop_reason().map(|reason| BackendError::new(Failure::Down, reason)),
                 since: now,
             });
             self.backends.insert(id.clone(), backend);
@@ -197,7 +201,7 @@ impl Checks {
         &mut self,
         now: Duration,
         order: &CheckOrder,
-        result: Result<(), String>,
+        result: Result<(), BackendError>,
     ) -> Option<Health> {
         let rules = self.rules?;
         let random = self.next_random();

@@ -58,6 +58,7 @@ pub use reuse::{
     CheckConnection, ConnectionReuse, KEEPING_BACKENDS_MIN, KEPT_CHECK_TIMEOUT, KeptCheckOutcome,
 };
 pub use ring::{RING_NAME_LABEL, check_ring_names};
+pub use ringway_reason::failure::BackendError;
 pub use view::{BackendStatus, BackendsView, LastCheck, OwnZoneView};
 
 /// A backend as its source lists it.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringway_gossip::{State, Stats};
+use ringway_reason::failure::BackendError;
 use ringway_topology::{ClusterSettings, Health, Map, NodeEntry, NodeId, ZoneName};
 
 use super::checks::{CheckOrder, CheckRules, Checks};
@@ -316,8 +317,8 @@ impl BackendPlane {
     }
 
     /// Processes the result of a health check. An error says why the check failed.
-    pub fn handle_check(&mut self, now: Duration, order: &CheckOrder, result: Result<(), String>) {
-        let problem = result.as_ref().err().cloned().unwrap_or_default();
+    pub fn handle_check(&mut self, now: Duration, order: &CheckOrder, result: Result<(), BackendError>) {
+        let problem = result.as_ref().err().map(BackendError::to_string).unwrap_or_default();
         self.is_published &= !self.checks.is_new(&order.id);
         let Some(health) = self.checks.handle_result(now, order, result) else { return };
         let id = order.id.clone();
@@ -415,7 +416,8 @@ impl BackendPlane {
             BackendStatus {
                 id: entry.backend.id.clone(),
                 missing_since: entry.missing_since,
-                check_problem: health.and_then(|backend| backend.problem.clone()),
+                check_problem: health.and_then(|backend| Some(backend.problem.as_ref()?.to_string())),
+                check_failure: health.and_then(|backend| backend.problem.as_ref()?.failure),
                 last_check: health.and_then(|backend| backend.last_check),
             }
         });

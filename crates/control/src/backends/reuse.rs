@@ -8,6 +8,8 @@
 
 use std::time::Duration;
 
+use ringway_reason::failure::BackendError;
+
 use super::checks::random_part;
 
 /// Longest time for a check that keeps its connection. A backend with one thread is blocked for this long.
@@ -38,7 +40,7 @@ pub enum KeptCheckOutcome {
     /// The backend has passed, and the connection can take another request.
     Kept,
     /// The status has given this result, and the connection is closed.
-    Closed(Result<(), String>),
+    Closed(Result<(), BackendError>),
     /// The connection has failed, or [`KEPT_CHECK_TIMEOUT`] has passed.
     NoResponse,
 }
@@ -76,7 +78,7 @@ impl ConnectionReuse {
     }
 
     /// The result of a check that was to keep its connection. `None`: repeat the check on a single connection.
-    pub fn end(&mut self, now: Duration, outcome: KeptCheckOutcome) -> Option<Result<(), String>> {
+    pub fn end(&mut self, now: Duration, outcome: KeptCheckOutcome) -> Option<Result<(), BackendError>> {
         let result = match outcome {
             KeptCheckOutcome::Kept => return Some(Ok(())),
             KeptCheckOutcome::Closed(result) => Some(result),

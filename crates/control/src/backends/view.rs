@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ringway_reason::failure::Failure;
 use ringway_topology::{NodeId, ZoneName};
 
 use super::{OwnerChanges, PendingChange, RenamedBackend, UnresolvedBackend, UnusableEntry};
@@ -55,6 +56,8 @@ pub struct BackendStatus {
     pub missing_since: Option<Duration>,
     /// Why its last health check failed, if it did.
     pub check_problem: Option<String>,
+    /// The kind of that problem, if it has a known one.
+    pub check_failure: Option<Failure>,
     /// Its last health check; `None` before the first one has ended.
     pub last_check: Option<LastCheck>,
 }

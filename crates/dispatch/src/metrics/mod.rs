@@ -27,6 +27,7 @@ pub use self::queue::{LONG_QUEUE_WAIT, QueueTraffic};
 pub use cells::{Durations, Histogram, Observation};
 pub use control::{ControlSample, Family, Kind, Point};
 pub use declare::{Metric, Series};
+pub use ringway_net::counters::HandshakeRefusal;
 pub use routes::{NO_ROUTE, POOL_ROUTES_LABELLED_MAX};
 pub use sampler::KeyRate;
 pub use traffic::{

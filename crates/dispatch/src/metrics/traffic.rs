@@ -5,9 +5,11 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use ringway_net::counters::HandshakeRefusal;
 use ringway_net::counters::Label as _;
 
 use super::routes::NO_ROUTE;
+use super::worker::LastFailure;
 use super::worker::{AccessLogCells, NodeCells, RequestClass, RouteCells, StatusClass};
 use super::{Durations, Metrics, QueueTraffic};
 
@@ -145,7 +147,8 @@ impl TrafficTotals {
         total.overload_refusals += node.overload_refusals.value();
         node.queue.get().inspect(|queue| queue.add_to(&mut total.queue));
         total.ejections += node.ejections.value();
-        total.last_failure = total.last_failure.max(node.last_failure.lock().map_or("", |why| *why));
+        let last_failure = *node.last_failure.lock().unwrap_or_else(PoisonError::into_inner);
+        total.last_failure = total.last_failure.into_iter().chain(last_failure).max_by_key(|last| last.at);
         total.abandoned += node.abandoned.value();
         total.connections += u64::try_from(node.connections.open.value()).unwrap_or(0);
         total.bytes += node.connections.sent_bytes.value() + node.connections.received_bytes.value();
@@ -166,7 +169,7 @@ pub struct Handshakes {
     /// Number of handshakes that one side refused. Clients that just leave do not count.
     pub failed: u64,
     /// Why one of the last handshakes failed.
-    pub example: String,
+    pub example: Option<HandshakeRefusal>,
 }
 
 /// The lines that the access log lacks.
@@ -230,7 +233,7 @@ pub struct NodeTraffic {
     /// Number of attempts without a response.
     pub failures: u64,
     /// Why one of the last attempts got no response. Empty if none has failed.
-    pub last_failure: &'static str,
+    pub last_failure: Option<LastFailure>,
     /// How often outlier detection has begun to bypass the node.
     pub ejections: u64,
     /// Number of requests that were refused because the node was overloaded.

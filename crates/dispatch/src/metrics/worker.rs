@@ -6,7 +6,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use ringway_net::counters::{self, Counter, Gauge, Label as _, NodeConnectionCounters, PerLabel};
-use ringway_net::label;
+use ringway_net::{clock, label};
+use ringway_reason::failure::FailureDetail;
+use tokio::time::Instant;
 
 use super::ROUTES_LABELLED_MAX;
 use super::cells::{Histogram, MetricsTable, Observation};
@@ -15,8 +17,23 @@ use super::queue::QueueCells;
 use super::routes::{POOL_ROUTES_LABELLED_MAX, PoolCells};
 use super::sampler::KeySampler;
 
-/// The last failure of a node whose requests other nodes forward.
-pub const FAILURE_OF_PATH: &str = "silent on the direct path";
+/// The last attempt at a node that got no response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LastFailure {
+    /// Tells which worker's failure is the latest.
+    pub at: Instant,
+    /// Why the attempt got no response.
+    pub cause: FailureCause,
+}
+
+/// Why an attempt got no response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FailureCause {
+    /// The backend has failed.
+    Backend(FailureDetail),
+    /// The node is silent on the direct path, and responds through other nodes.
+    Path,
+}
 
 pub use super::routes::{RouteCells, RouteMetrics};
 pub use ringway_net::counters::UpstreamConnectionGuard;
@@ -233,7 +250,7 @@ pub(crate) struct NodeCells {
     pub(crate) diversions: PerLabel<{ Diversion::COUNT }>,
     pub(crate) failures: Counter,
     /// Why the last attempt without a response has failed.
-    pub(crate) last_failure: Mutex<&'static str>,
+    pub(crate) last_failure: Mutex<Option<LastFailure>>,
     /// How often outlier detection has begun to bypass the node.
     pub(crate) ejections: Counter,
     /// Requests that the router or the node has refused because the node is overloaded.
@@ -510,9 +527,9 @@ impl NodeMetrics {
     }
 
     /// Notes why an attempt got no response, for the diagnosis.
-    pub(crate) fn note_failure(&self, why: &'static str) {
+    pub(crate) fn note_failure(&self, cause: FailureCause) {
         if let Ok(mut last) = self.0.last_failure.try_lock() {
-            *last = why;
+            *last = Some(LastFailure { at: clock::now(), cause });
         }
     }
 

@@ -7,6 +7,8 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, request};
 use http_body::Body as _;
+use ringway_reason::Reason;
+use ringway_reason::failure::{Failure, FailureDetail};
 
 use crate::body::replayable::AttemptBody;
 use crate::fields::is_control;
@@ -249,6 +251,19 @@ pub enum UpstreamResponseError {
     /// The chunked body is malformed.
     #[error("the response body is malformed: {0}")]
     Chunks(#[from] crate::http1::chunked::ChunkError),
+}
+
+impl UpstreamResponseError {
+    /// The kind of this failure, for the diagnosis.
+    #[must_use]
+    pub fn failure_detail(self) -> FailureDetail {
+        let failure = match self {
+            Self::HeadTooLarge => Failure::HeadTooLarge,
+            Self::Stream(super::StreamError::Reset(_)) => Failure::Resets,
+            _ => Failure::Invalid,
+        };
+        FailureDetail { reason: Reason::UpstreamProtocol, failure: Some(failure), words: None }
+    }
 }
 
 /// Where a response body ends.

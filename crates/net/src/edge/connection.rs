@@ -17,10 +17,10 @@ use tokio_rustls::TlsAcceptor;
 
 use super::ListenerOptions;
 use super::drain::{DrainSignal, DrainWatch, silent_grace};
-use super::proxy_protocol::{self, ProxyHeaderError, is_trusted};
+use super::proxy_protocol::{self, ProxyHeaderError, is_proxy_header, is_trusted};
 use super::stream::ClientStream;
 use super::unix::UNIX_ADDRESS;
-use crate::counters::{self, ConnectionEnd, HandshakeFailure, WorkerCounters};
+use crate::counters::{self, ConnectionEnd, HandshakeFailure, HandshakeRefusal, WorkerCounters};
 use crate::socket::TlsSocket;
 use crate::tls::{Judgement, TlsCell, with_judgement};
 
@@ -173,15 +173,18 @@ async fn shake_hands(
         counters::count(&counters.handshake_failures, failure);
         ConnectionEnd::Handshake
     };
-    let refused = |why: String| {
-        *counters.handshake_error.lock().unwrap_or_else(PoisonError::into_inner) = why;
+    let refused = |refusal: HandshakeRefusal| {
+        *counters.handshake_refusal.lock().unwrap_or_else(PoisonError::into_inner) = Some(refusal);
         failed(HandshakeFailure::Protocol)
     };
     let tls = cell.current();
-    let mut first = [0];
+    let mut first = [0; proxy_protocol::SIGNATURE.len()];
     match timeout(tls.handshake_timeout, tcp.peek(&mut first)).await {
-        Ok(Ok(1)) if is_cleartext(first[0]) => {
-            refused("the client does not use TLS".to_owned());
+        Ok(Ok(length)) if is_proxy_header(&first[..length]) => {
+            return Err(refused(HandshakeRefusal::ProxyHeader));
+        }
+        Ok(Ok(1..)) if is_cleartext(first[0]) => {
+            refused(HandshakeRefusal::Other("the client does not use TLS".to_owned()));
             return Ok((ClientStream::Plain(tcp), true));
         }
         // An error, or the end of the connection, is left for the handshake to report.
@@ -198,7 +201,7 @@ async fn shake_hands(
             Ok(until) => trust = Some(watch.follow(peer, chain, auth, until)),
             Err(cause) => {
                 watch.log_refusal(peer, &chain, &cause);
-                return Err(refused(format!("invalid peer certificate: {cause}")));
+                return Err(refused(HandshakeRefusal::Certificate(cause.to_string())));
             }
         }
     }
@@ -207,7 +210,9 @@ async fn shake_hands(
             stream.get_mut().0.trust = trust;
             Ok((ClientStream::Tls(Box::new(stream)), false))
         }
-        Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => Err(refused(error.to_string())),
+        Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
+            Err(refused(HandshakeRefusal::Other(error.to_string())))
+        }
         Ok(Err(_)) => Err(failed(HandshakeFailure::Closed)),
         Err(_) => Err(failed(HandshakeFailure::Timeout)),
     }

@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 
 /// The first bytes of a version 2 header. Every version 1 line is longer, so reading this many bytes never takes any
 /// that follow the header.
-const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
+pub(super) const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 /// The longest line of version 1, including its CRLF.
 const LINE_BYTES_MAX: usize = 107;
 /// The longest part of a version 2 header that is parsed: two IPv6 addresses and two ports.
@@ -32,6 +32,12 @@ pub(super) enum ProxyHeaderError {
     Missing,
     #[error("the PROXY header is malformed")]
     Malformed,
+}
+
+/// Whether these first bytes of a connection are those of a PROXY header.
+#[must_use]
+pub fn is_proxy_header(bytes: &[u8]) -> bool {
+    [&SIGNATURE[..], b"PROXY TCP", b"PROXY UNKNOW"].iter().any(|start| bytes.starts_with(start))
 }
 
 /// Whether one of these ranges contains the peer.

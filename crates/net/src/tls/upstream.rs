@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringway_reason::Reason;
+use ringway_reason::failure::{BackendError, Failure, FailureDetail};
 use rustls::client::Resumption;
 use rustls::crypto::aws_lc_rs;
 use rustls::sign::SingleCertAndKey;
@@ -326,6 +327,12 @@ impl HandshakeError {
     }
 }
 
+impl From<HandshakeError> for BackendError {
+    fn from(error: HandshakeError) -> Self {
+        Self::new(error.fault.detail().failure, error)
+    }
+}
+
 /// The kind of failure, without names, because clients get it, too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TlsFault {
@@ -372,6 +379,18 @@ impl TlsFault {
             error if refuses_client(error) => Self::ClientCertificate,
             _ => Self::Other,
         }
+    }
+
+    pub(crate) fn detail(self) -> FailureDetail {
+        let reason = self.reason();
+        let failure = match self {
+            Self::Expired => Some(Failure::Expired),
+            Self::ClientCertificate => Some(Failure::ClientCertificate),
+            Self::Protocol(_) => Some(Failure::Invalid),
+            Self::Slow => Some(Failure::Tls),
+            _ => Failure::of_reason(reason),
+        };
+        FailureDetail { reason, failure, words: Some(self.words()) }
     }
 
     pub(crate) fn reason(self) -> Reason {
@@ -448,6 +467,15 @@ fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
 #[must_use]
 pub fn is_refusal_of_client(error: &io::Error) -> bool {
     tls_error(error).is_some_and(refuses_client)
+}
+
+/// The error of a read or write on a connection to a backend, with or without TLS.
+#[must_use]
+pub fn error_of_stream(error: &io::Error) -> BackendError {
+    match tls_error(error) {
+        Some(cause) => HandshakeError::new(TlsFault::of(cause), cause.to_string()).into(),
+        None => BackendError::new(Failure::of_socket(error), error),
+    }
 }
 
 pub(crate) fn refuses_client(error: &rustls::Error) -> bool {

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use ringway_reason::Reason;
+use ringway_reason::failure::FailureDetail;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
@@ -75,8 +76,8 @@ pub struct NodePool {
     addr: SocketAddr,
     /// `None`: connections to the node are not encrypted.
     tls: Option<NodeTls>,
-    /// Why the last TLS handshake failed.
-    tls_fault: Cell<Option<TlsFault>>,
+    /// What is known about the last failure beyond its reason.
+    last_failure: Cell<Option<FailureDetail>>,
     counters: Arc<NodeConnectionCounters>,
     idle: RefCell<Vec<IdleConnection>>,
     /// The idle connections that the node may close without notice, the oldest first.
@@ -136,7 +137,7 @@ impl UpstreamPools {
             tls: tls.map(|tls| tls.speaking(multiplexing.unwrap_or(self.protocol))),
             is_multiplexed: multiplexing.is_some(),
             shared: OnceCell::new(),
-            tls_fault: Cell::new(None),
+            last_failure: Cell::new(None),
             counters,
             idle: RefCell::default(),
             idle_after_error: RefCell::default(),
@@ -469,14 +470,23 @@ impl NodePool {
     /// of the first response.
     #[cold]
     pub fn refused_client(&self) -> Reason {
-        self.tls_fault.set(Some(TlsFault::ClientCertificate));
-        TlsFault::ClientCertificate.reason()
+        self.note_failure(TlsFault::ClientCertificate.detail())
     }
 
-    /// Details on `reason` for the error message that the client gets.
+    /// Records what is known about a failure beyond its reason, which it returns.
+    #[cold]
+    pub fn note_failure(&self, detail: FailureDetail) -> Reason {
+        self.last_failure.set(Some(detail));
+        detail.reason
+    }
+
+    /// What is known about the last failure with this reason.
     #[must_use]
-    pub fn detail(&self, reason: Reason) -> Option<&'static str> {
-        self.tls_fault.get().filter(|fault| fault.reason() == reason).map(TlsFault::words)
+    pub fn detail(&self, reason: Reason) -> FailureDetail {
+        match self.last_failure.get() {
+            Some(detail) if detail.reason == reason => detail,
+            _ => reason.into(),
+        }
     }
 
     /// Wakes the first request to take a connection, or the last one to start a dial: that one loses no place by it.

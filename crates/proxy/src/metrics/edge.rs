@@ -154,12 +154,10 @@ impl EdgeScrape {
     }
 
     fn handshakes(&self) -> Handshakes {
-        let mut errors =
-            self.0.iter().filter_map(|cells| Some(cells.worker.handshake_error.lock().ok()?.clone()));
         Handshakes {
             connections: self.count(|cells| &cells.worker.connections_accepted),
             failed: self.count(|cells| &cells.worker.handshake_failures[HandshakeFailure::Protocol.index()]),
-            example: errors.find(|error| !error.is_empty()).unwrap_or_default(),
+            example: self.0.iter().find_map(|cells| cells.worker.handshake_refusal.lock().ok()?.clone()),
         }
     }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ringway_control::backends::BackendError;
 use ringway_control::backends::{
     Backend, BackendPlane, BackendPlaneOptions, CheckRules, CommittedList, Observation, OwnerChanges,
 };
@@ -194,7 +195,7 @@ impl Machine<'_> {
     }
 
     /// A check uses no socket. Its result follows from the plan.
-    fn check(&self, host: Host) -> Result<(), String> {
+    fn check(&self, host: Host) -> Result<(), BackendError> {
         use FaultKind::*;
         let Host::Backend(backend) = host else { panic!("a health check goes to {host:?}") };
         let now = self.world.now();
@@ -205,7 +206,7 @@ impl Machine<'_> {
         };
         let is_false_alarm = self.failing_checks.get(&backend).is_some_and(|until| now < *until);
         if is_false_alarm || self.world.plan.faults.iter().any(fails_check) {
-            return Err("the check fails".to_owned());
+            return Err(BackendError::new(None, "the check fails"));
         }
         Ok(())
     }

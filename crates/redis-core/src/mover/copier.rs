@@ -260,7 +260,9 @@ impl Copier {
             if let Some((_, result)) = self.probes[side as usize].take(io) {
                 pace.add_own(io.now - self.sent_at);
                 self.work += io.now - self.sent_at;
-                let taken = result.and_then(|exchange| self.take(io.now, context, side, &exchange.replies));
+                let taken = result
+                    .map_err(|error| error.message)
+                    .and_then(|exchange| self.take(io.now, context, side, &exchange.replies));
                 taken.map_err(|problem| format!("{}: {problem}", context.servers[side as usize].name()))?;
             }
         }

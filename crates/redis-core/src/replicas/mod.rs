@@ -292,7 +292,7 @@ impl ServerReplicas {
         for candidate in &mut self.candidates {
             let Candidate { address, sampler, endpoint, sighting, diverged, .. } = candidate;
             if let Some((_, result)) = sampler.probe.take(io) {
-                *sighting = result.and_then(|exchange| {
+                *sighting = result.map_err(|error| error.message).and_then(|exchange| {
                     *endpoint = Some(exchange.endpoint);
                     check_login(Reply(&exchange.replies[0]), settings.is_cluster)?;
                     let info = loaded_info(Reply(&exchange.replies[1]))?;

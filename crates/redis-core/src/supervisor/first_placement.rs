@@ -15,6 +15,7 @@ use crate::keeper::{CommitError, Order};
 use crate::layout::Layout;
 use crate::probe::Endpoint;
 use crate::record::Record;
+use crate::watcher::Trouble;
 use crate::watcher::{TroubleKind, Watcher};
 
 /// Pause between two searches for misplaced keys, while the first placement is refused. After a long search, the pause
@@ -176,11 +177,11 @@ impl Supervisor {
 
     /// Why there is no record. `None` while the first placement is under way.
     pub(super) fn first_placement_finding(&self) -> Option<Finding> {
-        if let Some((name, problem)) = self.unusable_member() {
+        if let Some((name, Trouble { failure, problem, .. })) = self.unusable_member() {
             let fault = format!(
                 "keys are placed when all servers have replied once, and {name} cannot be used: {problem}"
             );
-            let remedy = match Failure::of_error(problem) {
+            let remedy = match failure {
                 Some(failure @ (Failure::Script | Failure::Itself)) => failure.step(false),
                 _ => "start it, or correct its address or the login".to_owned(),
             };
@@ -232,10 +233,10 @@ impl Supervisor {
         sets.iter().map(|set| format!("{set}-0")).find(|first| pods().all(|pod| pod != first))
     }
 
-    fn unusable_member(&self) -> Option<(&str, &str)> {
+    fn unusable_member(&self) -> Option<(&str, &Trouble)> {
         let listed = self.listed.iter().filter_map(|listed| self.watchers.get(&listed.id));
         let mut asked = listed.filter(|watcher| watcher.reported_in.is_some());
-        asked.find_map(|watcher| Some((watcher.name(), watcher.report.as_ref().err()?.problem.as_str())))
+        asked.find_map(|watcher| Some((watcher.name(), watcher.report.as_ref().err()?)))
     }
 
     fn key_check(&self) -> KeyCheck {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringway_control::backends::Backend;
+use ringway_reason::failure::Failure;
 use ringway_reason::finding::{Code, Finding};
 use ringway_resp::keys::{DATABASES, DATABASES_MAX};
 use ringway_topology::ZoneName;
@@ -12,7 +13,6 @@ use ringway_topology::ZoneName;
 use super::{Output, Supervisor};
 use crate::facts::{Facts, RecordFacts, RecordPlace, ServerFacts, Verdict};
 use crate::keeper::Standing;
-use crate::probe::SILENCE_PROBLEM;
 use crate::record::Phase;
 use crate::watcher::{TroubleKind, Watcher};
 use crate::{cluster, findings, replicas};
@@ -60,7 +60,7 @@ impl Supervisor {
         let of_commits = findings::of_commits(pool, now, &self.keeper, &self.watchers);
         let of_servers = self.watchers.values().filter(|watcher| {
             let is_busy = self.planned_wait_for(watcher).is_some_and(|end| now < end)
-                && watcher.report.as_ref().is_err_and(|trouble| trouble.problem.ends_with(SILENCE_PROBLEM));
+                && watcher.report.as_ref().is_err_and(|trouble| trouble.failure == Some(Failure::Silent));
             cluster::is_in_map(watcher) && !is_busy
         });
         let of_servers: Vec<_> = of_servers
@@ -239,6 +239,7 @@ impl Supervisor {
         };
         ServerFacts {
             verdict,
+            failure: watcher.report.as_ref().err().and_then(|trouble| trouble.failure),
             held_since: is_held.then(|| former.and_then(|former| former.held_since).unwrap_or(now)),
             is_switching_keys: is_held_by_move && !awaits_record,
             excused_until: self

@@ -328,15 +328,15 @@ impl Watcher {
         result: Result<Exchange, AskFailure>,
         settings: &Settings,
     ) {
-        let report =
-            result.map_err(|problem| Trouble::new(TroubleKind::Silent, problem)).and_then(|exchange| {
-                let answers = Answers(self.asked.iter().copied().zip(exchange.replies).collect());
-                let report =
-                    answers.report(settings, self.endpoint.address.ip(), self.report.as_ref().ok())?;
-                self.take_details(&answers, &report)
-                    .map_err(|problem| Trouble::new(TroubleKind::Refusing, problem))?;
-                Ok(report)
-            });
+        let report = result.map_err(Trouble::without_reply).and_then(|exchange| {
+            let answers = Answers(self.asked.iter().copied().zip(exchange.replies).collect());
+            let report = answers
+                .report(settings, self.endpoint.address.ip(), self.report.as_ref().ok())
+                .map_err(|trouble| Trouble { failure: answers.failure(), ..trouble })?;
+            self.take_details(&answers, &report)
+                .map_err(|problem| Trouble::new(TroubleKind::Refusing, problem))?;
+            Ok(report)
+        });
         let is_library_unknown = settings.has_record()
             && !self.asked.contains(&Question::RecordLibrary)
             && !self.forbidden.contains(&Question::RecordLibrary);
@@ -353,8 +353,8 @@ impl Watcher {
         }
         self.term.has_ended |= report.as_ref().is_err_and(|trouble| trouble.kind == TroubleKind::Replica);
         let address = self.endpoint.address;
-        self.report =
-            report.map_err(|Trouble { kind, problem }| Trouble::new(kind, format!("{address}: {problem}")));
+        self.report = report
+            .map_err(|trouble| Trouble { problem: format!("{address}: {}", trouble.problem), ..trouble });
         self.reported_in = Some(asked_in);
     }
 
@@ -421,10 +421,9 @@ impl Watcher {
     fn follow_job(&mut self, now: Duration, mut job: RunningJob, result: Result<Exchange, AskFailure>) {
         let next = match result {
             Ok(exchange) => job.progress.take(now, &exchange.replies, &mut job.kills),
-            Err(problem) => {
-                self.report =
-                    Err(Trouble::new(TroubleKind::Silent, format!("{}: {problem}", self.endpoint.address)));
-                self.outcome = Some(Outcome::Unknown(problem));
+            Err(error) => {
+                self.outcome = Some(Outcome::Unknown(error.to_string()));
+                self.report = Err(Trouble::without_reply(error.at(self.endpoint.address)));
                 return self.inspect_now();
             }
         };

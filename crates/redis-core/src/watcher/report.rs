@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringway_reason::failure::{BackendError, Failure};
 use ringway_resp::cluster::NodeList;
 use ringway_resp::command::CommandTable;
 use ringway_resp::merge::keyspace_line;
@@ -49,6 +50,8 @@ pub(super) struct Answers(pub(super) BTreeMap<Question, Vec<u8>>);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Trouble {
     pub(crate) kind: TroubleKind,
+    /// How the server fails, if it fails in a known way.
+    pub(crate) failure: Option<Failure>,
     /// A sentence about the server.
     pub(crate) problem: String,
 }
@@ -155,7 +158,11 @@ impl Question {
 
 impl Trouble {
     pub(super) fn new(kind: TroubleKind, problem: impl Into<String>) -> Self {
-        Self { kind, problem: problem.into() }
+        Self { kind, failure: None, problem: problem.into() }
+    }
+
+    pub(super) fn without_reply(error: BackendError) -> Self {
+        Self { kind: TroubleKind::Silent, failure: error.failure, problem: error.message }
     }
 }
 
@@ -181,6 +188,18 @@ impl Answers {
     /// A question that was not asked has an empty reply.
     pub(super) fn get(&self, question: Question) -> Reply<'_> {
         Reply(self.0.get(&question).map_or(&[], Vec::as_slice))
+    }
+
+    /// The failure that the code of an error reply names.
+    pub(super) fn failure(&self) -> Option<Failure> {
+        const CODES: [(&[u8], Failure); 4] = [
+            (b"-NOAUTH", Failure::Login),
+            (b"-WRONGPASS", Failure::Login),
+            (b"-BUSY ", Failure::Script),
+            (b"-ERR max number of clients", Failure::ClientLimit),
+        ];
+        let is_among_replies = |code| self.0.values().any(|reply| reply.starts_with(code));
+        CODES.into_iter().find(|(code, _)| is_among_replies(*code)).map(|(_, failure)| failure)
     }
 
     /// `before`: the last report, whose record need not be parsed again.

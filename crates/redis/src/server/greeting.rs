@@ -60,7 +60,7 @@ async fn greet(
         .lease(&node.pool, Fallback::OwnRule, Duration::MAX, Resend::Possible)
         .await;
     let mut lease = lease.map_err(|reason| {
-        let problem = node.pool.detail(reason).unwrap_or(match reason {
+        let problem = node.pool.detail(reason).words.unwrap_or(match reason {
             Reason::UpstreamRefused => "it refuses connections",
             _ => "it cannot be reached",
         });

@@ -98,6 +98,7 @@ impl Server {
         // The map of a cache keeps a server for some time after the list has lost it. Nothing watches the server then.
         let unwatched = |pool: &Facts| ServerFacts {
             verdict: pool.verdict_of_unlisted(is_stopped_in_map),
+            failure: None,
             held_since: None,
             is_switching_keys: false,
             excused_until: Duration::ZERO,

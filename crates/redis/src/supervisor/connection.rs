@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use ringway_backends::{CheckConnector, CheckOrder, CheckStream};
 use ringway_dispatch::is_own_address;
-use ringway_reason::failure::OWN_ADDRESS;
-use ringway_redis_core::{Address, Ask, AskFailure, Endpoint, Exchange, SILENCE_PROBLEM, is_wrong_password};
+use ringway_net::tls::error_of_stream;
+use ringway_reason::failure::{Failure, OWN_ADDRESS};
+use ringway_redis_core::{Address, Ask, AskFailure, Endpoint, Exchange, is_wrong_password};
 use ringway_resp::reply::ReplyScanner;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, lookup_host};
@@ -72,7 +73,7 @@ impl Connection {
     async fn ask_once(&mut self, dialer: &Dialer, ask: &Ask) -> Result<Exchange, AskFailure> {
         let Dialer { connector, shared } = dialer;
         let endpoint = resolve(ask.address.clone()).await.or_else(|| self.endpoint.clone());
-        let endpoint = endpoint.ok_or("its name does not resolve")?;
+        let endpoint = endpoint.ok_or_else(|| AskFailure::new(None, "its name does not resolve"))?;
         if self.endpoint.replace(endpoint.clone()).as_ref() != Some(&endpoint) {
             self.stream = None;
         }
@@ -88,10 +89,10 @@ impl Connection {
             }
         }
         if ask.needs_same_connection {
-            return Err("its connection has ended".to_owned());
+            return Err(AskFailure::new(None, "its connection has ended"));
         }
         if is_own_address(&shared.bound_addresses(), endpoint.address) {
-            return Err(OWN_ADDRESS.to_owned());
+            return Err(AskFailure::new(Failure::Itself, OWN_ADDRESS));
         }
         let order = CheckOrder {
             id: ask.server.clone(),
@@ -99,8 +100,9 @@ impl Connection {
             host: endpoint.host.clone(),
             round: 0,
         };
-        let stream =
-            timeout(REPLY_TIME_MAX, open(connector, &order)).await.map_err(|_| "it cannot be reached")??;
+        let stream = timeout(REPLY_TIME_MAX, open(connector, &order))
+            .await
+            .map_err(|_| AskFailure::new(Failure::Unreachable, "it cannot be reached"))??;
         self.input.clear();
         Ok(Exchange { endpoint, replies: self.exchange(stream, &ask.commands).await?? })
     }
@@ -114,7 +116,8 @@ impl Connection {
         let mut replies = Vec::new();
         let time_max = if self.is_transfer { TRANSFER_TIME_MAX } else { REPLY_TIME_MAX };
         let result = timeout(time_max, self.send(&mut stream, commands, &mut replies)).await;
-        Ok(match (result.map_err(|_| SILENCE_PROBLEM)?, replies.first()) {
+        let result = result.map_err(|_| AskFailure::new(Failure::Silent, "it does not respond"))?;
+        Ok(match (result, replies.first()) {
             (Ok(()), _) => {
                 self.stream = Some(stream);
                 Ok(replies)
@@ -133,7 +136,7 @@ impl Connection {
         commands: &[Vec<u8>],
         replies: &mut Vec<Vec<u8>>,
     ) -> Result<(), AskFailure> {
-        let broken = |error: std::io::Error| error.to_string();
+        let broken = |error: std::io::Error| error_of_stream(&error);
         match commands {
             [long, rest @ ..] if long.len() > READ_BYTES => {
                 stream.write_all(long).await.map_err(broken)?;
@@ -146,16 +149,21 @@ impl Connection {
         let (mut input, mut scanner) = (std::mem::take(&mut self.input), ReplyScanner::default());
         let (mut start, mut missing) = (0, commands.len());
         while missing > 0 {
-            if let Some(length) = scanner.scan(&input[start..]).map_err(|error| error.to_string())? {
+            if let Some(length) =
+                scanner.scan(&input[start..]).map_err(|error| AskFailure::new(Failure::Invalid, error))?
+            {
                 missing -= usize::from(input[start] != b'>');
                 replies.push(input[start..start + length].to_vec());
                 start += length;
             } else if input.len() > bytes_max {
-                return Err(format!("its reply is longer than {} MiB", bytes_max >> 20));
+                return Err(AskFailure::new(
+                    None,
+                    format!("its reply is longer than {} MiB", bytes_max >> 20),
+                ));
             } else {
                 input.reserve(READ_BYTES);
                 if stream.read_buf(&mut input).await.map_err(broken)? == 0 {
-                    return Err("it closes the connection".to_owned());
+                    return Err(AskFailure::new(Failure::Closes, "it closes the connection"));
                 }
             }
         }
@@ -177,11 +185,11 @@ async fn resolve(address: Address) -> Option<Endpoint> {
 
 async fn open(connector: &CheckConnector, order: &CheckOrder) -> Result<Box<dyn CheckStream>, AskFailure> {
     let socket = TcpStream::connect(order.address).await.map_err(|error| match error.kind() {
-        std::io::ErrorKind::ConnectionRefused => "it refuses connections".to_owned(),
-        _ => error.to_string(),
+        std::io::ErrorKind::ConnectionRefused => AskFailure::new(Failure::Refused, "it refuses connections"),
+        _ => error.into(),
     })?;
     // A record whose write has timed out should not arrive minutes later.
-    socket.set_zero_linger().map_err(|error| error.to_string())?;
-    socket.set_nodelay(true).map_err(|error| error.to_string())?;
+    socket.set_zero_linger()?;
+    socket.set_nodelay(true)?;
     connector.connect(order, socket).await
 }

@@ -141,7 +141,7 @@ impl<'a> Scanner<'a> {
     /// Sends commands that may carry values, on the connection of the last replies.
     pub(super) async fn transfer(&mut self, commands: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, String> {
         let ask = Ask { needs_same_connection: true, is_transfer: true, ..self.question(commands) };
-        Ok(self.connection.ask(self.dialer, ask).await?.replies)
+        Ok(self.connection.ask(self.dialer, ask).await.map_err(|error| error.message)?.replies)
     }
 
     fn question(&self, commands: Vec<Vec<u8>>) -> Ask {
@@ -173,7 +173,7 @@ impl<'a> Scanner<'a> {
         let commands =
             [hello(Version::Resp2, self.settings.login.as_ref()), select].into_iter().chain(own).collect();
         let ask = self.question(commands);
-        let mut replies = self.connection.ask(self.dialer, ask).await?.replies;
+        let mut replies = self.connection.ask(self.dialer, ask).await.map_err(|error| error.message)?.replies;
         refuse_error(&replies[1]).map(|()| replies.split_off(2))
     }
 

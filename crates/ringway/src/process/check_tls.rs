@@ -32,12 +32,7 @@ pub(super) fn connector(
             tls.as_ref().map(|tls| tls.to_node(order.id.as_str(), order.host.as_deref(), order.address.ip()));
         Box::pin(async move {
             let stream: Box<dyn CheckStream> = match tls {
-                Some(tls) => Box::new(
-                    tls.speaking(protocol.unwrap_or(HTTP1))
-                        .connect(socket)
-                        .await
-                        .map_err(|error| error.to_string())?,
-                ),
+                Some(tls) => Box::new(tls.speaking(protocol.unwrap_or(HTTP1)).connect(socket).await?),
                 None => Box::new(socket),
             };
             Ok(stream)

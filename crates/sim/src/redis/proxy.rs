@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringway_reason::Reason;
+use ringway_reason::failure::Failure as BackendFailure;
 use ringway_reason::finding::Finding;
+use ringway_redis_core::AskFailure;
 use ringway_resp::command::Effect;
 use ringway_resp::keys::hash_tag;
 use ringway_resp::reply::Reply;
@@ -296,7 +298,10 @@ impl World {
         let (channel, known) =
             (ask.channel, self.proxies[proxy].channels.get(&ask.channel).map(|(id, _)| *id));
         if known.is_none() && ask.needs_same_connection {
-            return self.tell(proxy, Input::Replies(channel, Err("its connection has ended".to_owned())));
+            return self.tell(
+                proxy,
+                Input::Replies(channel, Err(AskFailure::new(None, "its connection has ended"))),
+            );
         }
         let connection = known.unwrap_or_else(|| self.connect(proxy, host_at(endpoint.address)));
         self.send_to_host(connection, ask.commands.concat());
@@ -321,7 +326,10 @@ impl World {
             Some(it) if is_broken && !it.is_on_new_connection && !it.ask.needs_same_connection => {
                 self.ask(proxy, it.ask)
             }
-            Some(_) => self.tell(proxy, Input::Replies(channel, Err("it does not respond".to_owned()))),
+            Some(_) => self.tell(
+                proxy,
+                Input::Replies(channel, Err(AskFailure::new(BackendFailure::Silent, "it does not respond"))),
+            ),
             None => {}
         }
     }

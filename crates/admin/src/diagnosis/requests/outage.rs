@@ -1,7 +1,7 @@
 //! Whether a pool serves next to no request. Refusals are the fault of their clients while other requests succeed. They are
-//! an outage if they have taken the place of the successes.
+//! an outage if they have taken the place of the successes, or if there are no successes to compare with.
 
-use super::{CURRENT, REQUESTS_MIN, RequestHistory, SAMPLE_INTERVAL, Sample};
+use super::{CURRENT, MINUTE, REQUESTS_MIN, RequestHistory, SAMPLE_INTERVAL, Sample};
 
 /// Some requests, such as those of a monitor, may succeed.
 pub(super) const NEARLY_ALL_PERCENT: u64 = 95;
@@ -23,7 +23,22 @@ impl RequestHistory {
         let rate = successes as f64 / latest.at.saturating_sub(start.at).as_secs_f64();
         let earlier_rate = earlier_successes as f64 / start.at.saturating_sub(oldest.at).as_secs_f64();
         let has_dropped = earlier_successes >= REQUESTS_MIN && rate * DROP_TIMES_MIN <= earlier_rate;
-        has_dropped || self.have_successes_stopped
+        has_dropped || self.have_successes_stopped || self.are_nearly_all_refused(latest)
+    }
+
+    /// Whether nearly all requests of a whole minute were refused, and few have succeeded. A process that has started with
+    /// a wrong file has no earlier successes. Redirects do not count, because some services do nothing else.
+    fn are_nearly_all_refused(&self, latest: &Sample) -> bool {
+        let Some(start) = self.minute_ago(latest.at) else { return false };
+        let refusals = |sample: &Sample| {
+            sample.all.refusals + sample.rejections.range(400..).map(|(_, count)| count).sum::<u64>()
+        };
+        let refused = refusals(latest).saturating_sub(refusals(start));
+        let requests = latest.all.since(start.all).requests;
+        start.at + MINUTE <= latest.at
+            && refused >= REQUESTS_MIN
+            && refused * 100 >= requests * NEARLY_ALL_PERCENT
+            && latest.successes.saturating_sub(start.successes) < REQUESTS_MIN
     }
 
     /// Whether most requests of the last 10 to 20 s have failed, and the last one only just.

@@ -159,11 +159,11 @@ mod tests {
             (mixed(18, 429), Some(Severity::Warning)),
             (mixed(0, 301), None),
             (vec![400], Some(Severity::Warning)),
-            (mixed(0, 401), Some(Severity::Warning)),
-            (mixed(0, 418), Some(Severity::Warning)),
+            (mixed(0, 401), Some(Severity::Problem)),
+            (mixed(0, 418), Some(Severity::Problem)),
             (mixed(33, 401), None),
             (vec![401], None),
-            ([[400, 403]; 50].concat(), Some(Severity::Warning)),
+            ([[400, 403]; 50].concat(), Some(Severity::Problem)),
         ] {
             let found = findings(|_| each_second.clone()).pop().flatten();
             assert_eq!(found.map(|it| it.severity), expected, "{each_second:?}");

@@ -1,9 +1,10 @@
 //! Troubles that no share of failed requests shows: clients that leave or cannot connect, and servers that reject requests
 //! or are bypassed.
 
-use ringway_dispatch::metrics::Handshakes;
-use ringway_dispatch::metrics::worker::FAILURE_OF_PATH;
+use ringway_dispatch::metrics::worker::FailureCause;
+use ringway_dispatch::metrics::{HandshakeRefusal, Handshakes};
 use ringway_proxy::metrics::EXAMPLE_OF_ABANDONED;
+use ringway_reason::advice::PROXY_HEADER_STEP;
 use ringway_reason::failure::Failure;
 use ringway_reason::finding::{Code, Finding, Severity, Subject};
 
@@ -107,10 +108,10 @@ impl Judge<'_> {
     }
 
     /// A server that outlier detection bypasses gets too few attempts for any share to show its failures.
-    pub(super) fn bypassed_server(&self, id: &str, last_failure: &str) -> Option<Finding> {
+    pub(super) fn bypassed_server(&self, id: &str, last_failure: Option<FailureCause>) -> Option<Finding> {
         let server = Subject::Backend(id.to_owned());
         let now = self.latest.counts(&server);
-        let is_of_path = last_failure == FAILURE_OF_PATH;
+        let is_of_path = last_failure == Some(FailureCause::Path);
         if !(is_of_path || self.standards.role == Role::ListProxy) || now.ejections == 0 {
             return None;
         }
@@ -131,10 +132,11 @@ impl Judge<'_> {
         let counts = periods.find(|period| period.ejections > 0 && period.requests == period.failed())?;
         let failure = self.failure_of(id, &Recent { counts, ..self.recent(&server)? });
         let brief = format!("{id} is bypassed");
-        let why = if last_failure.is_empty() || counts.unanswered == 0 {
-            String::new()
-        } else {
-            format!(" ({last_failure})")
+        let why = match last_failure {
+            Some(FailureCause::Backend(detail)) if counts.unanswered > 0 => {
+                format!(" ({})", detail.words.unwrap_or(detail.reason.label()))
+            }
+            _ => String::new(),
         };
         let fault = format!(
             "{}{why}, so {brief}; its keys go to other backends where the pool allows that",
@@ -169,13 +171,17 @@ impl Judge<'_> {
         {
             return None;
         }
+        let example = example.as_ref()?;
         let fault = format!(
             "the TLS handshake failed on {failed} of {connections} new connections in the last minute ({})",
-            text::printable(example)
+            text::printable(&example.to_string())
         );
-        let remedy = match example.starts_with("invalid peer certificate") {
-            true => "renew the certificates of these clients, or correct `ca` and `crl` in `edge.client_tls`",
-            false => {
+        let remedy = match example {
+            HandshakeRefusal::ProxyHeader => PROXY_HEADER_STEP,
+            HandshakeRefusal::Certificate(_) => {
+                "renew the certificates of these clients, or correct `ca` and `crl` in `edge.client_tls`"
+            }
+            HandshakeRefusal::Other(_) => {
                 "see that the clients use TLS, and that the certificate has their host name and its whole chain"
             }
         };

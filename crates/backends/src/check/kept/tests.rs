@@ -69,7 +69,7 @@ impl Bench {
         };
         let checker = Checker::resume(self.checker.take(), &self.order, terms);
         let check = Check { health: &health, order: &self.order, connector: &CheckConnector::plain() };
-        self.checker.insert(checker).run(self.now, check, true).await
+        self.checker.insert(checker).run(self.now, check, true).await.map_err(|error| error.message)
     }
 
     /// Checks while the clock stands still: a blocking task keeps paused time from advancing.

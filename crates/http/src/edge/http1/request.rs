@@ -4,6 +4,7 @@ use std::mem::MaybeUninit;
 
 use http::{Method, Request, Uri, Version, request};
 use percent_encoding::{AsciiSet, utf8_percent_encode};
+use ringway_net::edge::is_proxy_header;
 use ringway_reason::Reason;
 
 use crate::fields::ADDED_FIELDS_MAX;
@@ -96,6 +97,11 @@ pub(in crate::edge) const fn malformed(detail: &'static str) -> RequestRefusal {
 /// At most one empty line may precede a request line.
 pub(super) const EXTRA_EMPTY_LINE: RequestRefusal =
     malformed("more than one empty line, or half of one, before the request line");
+
+pub(super) const PROXY_HEADER: RequestRefusal = RequestRefusal {
+    reason: Reason::UnexpectedProxyHeader,
+    detail: "`edge.proxy_protocol` does not name this peer",
+};
 
 pub(in crate::edge) const TOO_LARGE: RequestRefusal = RequestRefusal {
     reason: Reason::HeaderTooLarge,
@@ -212,6 +218,7 @@ fn extent(framing: &HeadFraming) -> BodyExtent {
 #[cold]
 fn refusal_of(error: httparse::Error, text: &[u8]) -> RequestRefusal {
     match error {
+        _ if is_proxy_header(text) => PROXY_HEADER,
         httparse::Error::TooManyHeaders => TOO_LARGE,
         httparse::Error::Version if names_a_version(text) => VERSION,
         httparse::Error::Version => malformed("the request line does not end in an HTTP version"),

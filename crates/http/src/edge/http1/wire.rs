@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Buf as _;
 use ringway_net::edge::handover::{self, Role};
+use ringway_net::edge::is_proxy_header;
 use ringway_net::edge::tasks::register_waker;
 use ringway_net::edge::{Transport, silent_grace};
 use tokio::io::AsyncReadExt as _;
@@ -474,6 +475,9 @@ impl<T: Transport> Http1WireState<T> {
             None => return Ok(false),
             Some(b'\r' | b'\n') => {}
             Some(_) => return Ok(true),
+        }
+        if is_proxy_header(&self.input) {
+            return Err(request::PROXY_HEADER);
         }
         if self.scan.has_skipped_empty_line || !b"\r\n".starts_with(&self.input[..self.input.len().min(2)]) {
             return Err(request::EXTRA_EMPTY_LINE);

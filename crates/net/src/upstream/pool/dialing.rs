@@ -118,7 +118,7 @@ impl NodePool {
     }
 
     fn connect_failed(&self, error: ErrorKind) -> Reason {
-        self.tls_fault.set(None);
+        self.last_failure.set(None);
         match error {
             ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset => Reason::UpstreamRefused,
             ErrorKind::TimedOut => Reason::UpstreamConnectTimeout,
@@ -139,14 +139,15 @@ impl NodePool {
     /// Records why the TLS handshake failed, and logs it with names and dates. The same kind of failure is logged
     /// again only after another kind, a refused connection or a successful one.
     fn handshake_failed(&self, error: &HandshakeError) -> Reason {
-        if self.tls_fault.replace(Some(error.fault)) != Some(error.fault) {
+        let detail = Some(error.fault.detail());
+        if self.last_failure.replace(detail) != detail {
             tracing::warn!(node = %self.name, address = %self.addr, %error, "the TLS handshake with the backend failed");
         }
         error.fault.reason()
     }
 
     fn succeed(&self, dial: Dial) {
-        self.tls_fault.set(None);
+        self.last_failure.set(None);
         self.close_surplus();
         self.known_successes.set(self.all_workers.count_successful_dial());
         let has_recovered = self.dials.borrow_mut().succeed(dial, Instant::now());

@@ -132,11 +132,12 @@ impl WatchedAddress {
 
     fn take_replies(&mut self, io: &mut Io) {
         let Some((_, result)) = self.probe.take(io) else { return };
-        self.result = Some(result.and_then(|Exchange { endpoint, replies }| {
-            self.endpoint = Some(endpoint);
-            check_login(Reply(&replies[0]), false)?;
-            Ok((Replication::from_info(&loaded_info(Reply(&replies[1]))?), self.asked_in))
-        }));
+        self.result =
+            Some(result.map_err(|error| error.message).and_then(|Exchange { endpoint, replies }| {
+                self.endpoint = Some(endpoint);
+                check_login(Reply(&replies[0]), false)?;
+                Ok((Replication::from_info(&loaded_info(Reply(&replies[1]))?), self.asked_in))
+            }));
     }
 
     fn observation(&self) -> Option<Observation<'_>> {

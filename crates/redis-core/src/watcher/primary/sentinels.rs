@@ -110,7 +110,7 @@ impl Sentinel {
             self.resolving = None;
         }
         let Some((_, result)) = self.probe.take(io) else { return };
-        match result.and_then(|exchange| read_primary(&exchange.replies, id)) {
+        match result.map_err(|error| error.message).and_then(|exchange| read_primary(&exchange.replies, id)) {
             Ok((epoch, Address::Resolved(primary))) => self.result = Some(Ok((epoch, primary))),
             Ok((epoch, name)) => {
                 self.resolving.insert((epoch, Probe::default())).1.ask(io, id, name, Vec::new())

@@ -332,7 +332,10 @@ async fn wait_for_server(server: &Announcement, path: Option<&str>) {
 async fn check(server: &Announcement, path: Option<&str>) -> Result<(), String> {
     let probe = path.map_or(Probe::Connect, |path| Probe::Http(HttpProbe::get(path)));
     let order = CheckOrder { id: server.id.clone(), address: server.address, host: None, round: 0 };
-    HealthOptions { probe, ..HealthOptions::default() }.check(&order, &CheckConnector::plain()).await
+    HealthOptions { probe, ..HealthOptions::default() }
+        .check(&order, &CheckConnector::plain())
+        .await
+        .map_err(|error| error.message)
 }
 
 /// Logs when an operator's order keeps the server from having keys.
