@@ -125,8 +125,6 @@ pub struct Gossip {
     pub(crate) sums: Sums,
     pub(crate) broadcasts: Broadcasts,
     pub(crate) tree: Tree,
-    /// `false` only in a simulated member of an older version.
-    pub(crate) has_tree: bool,
     pub(crate) relink_not_before: Duration,
     /// Probes in flight: at most two of members in turn, and one to confirm a suspicion.
     pub(crate) probes: Vec<Probe>,
@@ -211,7 +209,6 @@ impl Gossip {
             sums,
             broadcasts: Broadcasts::default(),
             tree: Tree::new(config.gossip_interval),
-            has_tree: true,
             relink_not_before: now,
             probes: Vec::new(),
             next_verdict_query: Duration::ZERO,

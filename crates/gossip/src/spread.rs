@@ -35,12 +35,6 @@ impl Gossip {
         self.tree.is_spreading() || self.broadcasts.has_records()
     }
 
-    /// Makes a new member behave like a version without the broadcast tree. For simulations of mixed groups.
-    #[doc(hidden)]
-    pub fn disable_tree(&mut self) {
-        self.has_tree = false;
-    }
-
     pub(crate) fn spread_member(&mut self, now: Duration, slot: Slot) {
         if let Some(member) = self.members.at(slot) {
             self.broadcasts.push_member(slot, member.id.len());
@@ -79,7 +73,7 @@ impl Gossip {
 
     /// Handles a message if it is a signal of the tree. Returns whether it is one.
     pub(crate) fn handle_signal(&mut self, now: Duration, message: &Message<'_>) -> bool {
-        let Some((signal, ids)) = Signal::decode(&message.body).filter(|_| self.has_tree) else {
+        let Some((signal, ids)) = Signal::decode(&message.body) else {
             return false;
         };
         if let Some(peer) = self.sending_peer(message) {
@@ -90,9 +84,7 @@ impl Gossip {
     }
 
     pub(crate) fn schedule_relink(&mut self, now: Duration) {
-        if self.has_tree {
-            self.timers.set_by(Timer::Relink, now.max(self.relink_not_before));
-        }
+        self.timers.set_by(Timer::Relink, now.max(self.relink_not_before));
     }
 
     /// Chooses the neighbours among the members that are alive. Suspects are left out: after the loss of a zone, some

@@ -93,25 +93,23 @@ fn worst_figures(burst: Burst, members: usize, seeds: u64) -> [f64; 3] {
         .map(|metric| quantile(&samples[&metric], 1.0).expect("a sample"))
 }
 
-/// Compares the tree with gossip alone, and prints a row for each burst.
+/// Checks that bursts reach all members soon, and prints a row for each.
 #[expect(clippy::print_stdout, reason = "the long run shows its figures")]
-fn compare_tree_with_gossip(members: usize) {
+fn check_bursts(members: usize) {
     for (claims, seeds) in [(1, 3), (512, 1)] {
         for (lost_percent, gone_percent) in [(0, 0), (1, 0), (10, 0), (0, 1), (0, 10)] {
-            let burst = Burst { claims, lost_percent, gone_percent, old_percent: 0 };
-            let tree = worst_figures(burst, members, seeds);
-            let gossip = worst_figures(Burst { old_percent: 100, ..burst }, members, seeds);
-            let cells = [0, 1, 2].map(|at| format!("{} / {}", show(Some(tree[at])), show(Some(gossip[at]))));
+            let burst = Burst { claims, lost_percent, gone_percent };
+            let figures = worst_figures(burst, members, seeds);
+            let cells = figures.map(|figure| show(Some(figure)));
             println!("| {members} | {claims} | {lost_percent} | {gone_percent} | {} |", cells.join(" | "));
-            assert!(tree[0] <= gossip[0].min(1.5), "{burst:?}: seconds {}", cells[0]);
-            assert!(claims == 1 || tree[1] <= gossip[1] / 3.0, "{burst:?}: kB {}", cells[1]);
+            assert!(figures[0] <= 1.5, "{burst:?}: {} s", cells[0]);
         }
     }
 }
 
 #[test]
-fn broadcast_tree_is_faster_than_gossip_and_sends_a_third_of_a_bursts_bytes() {
-    compare_tree_with_gossip(128);
+fn burst_reaches_all_members_soon() {
+    check_bursts(128);
 }
 
 /// `cargo xtask long gossip` runs this test with [`SEEDS`] seeds of every scenario that a promised figure needs.
@@ -148,10 +146,10 @@ fn membership_performance_targets_are_met() {
 /// `cargo xtask long gossip` runs this test.
 #[test]
 #[ignore = "takes minutes: cargo xtask long gossip"]
-fn broadcast_tree_is_faster_than_gossip_at_full_size() {
+fn burst_reaches_all_members_soon_at_full_size() {
     // Larger groups have no targets for bursts.
     if full_size() <= 1_024 {
-        compare_tree_with_gossip(full_size());
+        check_bursts(full_size());
     }
 }
 

@@ -53,7 +53,7 @@ pub(super) struct Cluster {
     pub(super) cuts: BTreeSet<(usize, usize)>,
     /// Pairs of sender and receiver between which only datagrams are lost.
     pub(super) datagram_cuts: BTreeSet<(usize, usize)>,
-    /// Members of an older version, which does not answer pings by stream.
+    /// Members whose responses to pings by stream are lost.
     pub(super) drops_stream_pings: BTreeSet<usize>,
     /// All delivered packets, if they are to be recorded.
     pub(super) capture: Option<Vec<Packet>>,
@@ -66,14 +66,12 @@ pub(super) struct Make {
     pub(super) cluster: &'static str,
     pub(super) terms: &'static str,
     pub(super) keyring: Keyring,
-    /// Whether the member at this host behaves like a version without the broadcast tree.
-    pub(super) lacks_tree: fn(usize) -> bool,
 }
 
 impl Default for Make {
     fn default() -> Self {
         let keyring = keyring(&[1]);
-        Self { config: Config::default(), cluster: "shop", terms: "q=16384", keyring, lacks_tree: |_| false }
+        Self { config: Config::default(), cluster: "shop", terms: "q=16384", keyring }
     }
 }
 
@@ -137,10 +135,7 @@ impl Cluster {
         let identity = Identity { id: id.into(), generation, addr: addr(host) };
         let seed = self.rng.bits();
         let (config, terms, keyring) = (make.config.clone(), make.terms.into(), make.keyring.clone());
-        let mut gossip = Gossip::new(config, make.cluster, terms, identity, keyring, seed, self.now);
-        if (make.lacks_tree)(host) {
-            gossip.disable_tree();
-        }
+        let gossip = Gossip::new(config, make.cluster, terms, identity, keyring, seed, self.now);
         let index = self.nodes.len();
         self.by_addr.insert(addr(host), index);
         self.nodes.push(Node {

@@ -156,7 +156,7 @@ fn large_backlog_of_records_is_sent_over_tcp() {
 fn records_are_gossiped_quickly_despite_a_flood_of_member_updates() {
     // memberlist#299: a storm of member updates fills every packet. A quarter of each is reserved for
     // records.
-    let mut ten = Cluster::joined(10, &Make { lacks_tree: |_| true, ..Make::default() }, 26);
+    let mut ten = Cluster::joined(10, &Make::default(), 26);
     for i in 0..1_000 {
         let packet = forged_departure(&format!("storm-{i}"), addr(20 + i));
         ten.with(0, |g, now| g.handle_datagram(now, addr(9), &packet));

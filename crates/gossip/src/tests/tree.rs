@@ -92,18 +92,11 @@ fn links_follow_a_crash_and_a_join() {
 }
 
 #[test]
-fn generated_bursts_survive_loss_crashes_and_old_members() {
-    let versions: [fn(usize) -> bool; 4] = [|_| false, |at| at == 1, |at| at % 2 == 0, |at| at != 1];
-    for seed in 0..120 {
+fn generated_bursts_survive_loss_and_crashes() {
+    for seed in 0..60 {
         let mut rng = Rng::new(seed);
         let count = 2 + rng.index(30);
-        let mut group = group(count, &Make { lacks_tree: versions[seed as usize % 4], ..plain() }, seed);
-        let has_only_new = seed % 4 == 0;
-        if !has_only_new {
-            // Gossip among old members misses a record at times.
-            (0..count)
-                .for_each(|at| group.with(at, |gossip, now| gossip.timers.set(Timer::AntiEntropy, now)));
-        }
+        let mut group = group(count, &plain(), seed);
         group.loss_percent = rng.index(20);
         let running = count - count / 10;
         (running..count).for_each(|at| group.crash(at));
@@ -112,7 +105,7 @@ fn generated_bursts_survive_loss_crashes_and_old_members() {
             group.set_record(rng.index(running), &key, version, &value);
             group.run(MS(rng.below(4)));
         }
-        group.run(S(if has_only_new { 2 } else { 40 }));
+        group.run(S(2));
         let versions = |at: usize| group.nodes[at].gossip.records().map(|it| it.version).collect::<Vec<_>>();
         for (at, node) in group.running() {
             node.gossip.check_invariants();
@@ -124,32 +117,6 @@ fn generated_bursts_survive_loss_crashes_and_old_members() {
             );
         }
     }
-}
-
-#[test]
-fn only_old_member_of_a_group_gets_a_record_at_once() {
-    let mut group = group(60, &Make { lacks_tree: |at| at == 7, ..Make::default() }, 4);
-    for claim in 0..20 {
-        set_claims(&mut group, 8 + claim, claim..claim + 1);
-        group.run_until(MS(100), |it| it.value(7, &format!("claim/{claim}")).is_some());
-        group.run(S(1));
-    }
-    let links = (0..60).filter(|at| neighbours(&group, *at).contains(&7)).count() as u64;
-    let copies = group.nodes[7].gossip.stats().records_received;
-    assert!(copies >= 20 * (links - 1), "each of {links} neighbours pushes: {copies} copies");
-    let gossiping: Vec<usize> =
-        (0..60).filter(|at| group.nodes[*at].gossip.stats().tree_fallbacks > 0).collect();
-    assert_eq!(gossiping, (0..60).filter(|at| neighbours(&group, *at).contains(&7)).collect::<Vec<_>>());
-}
-
-#[test]
-fn member_that_restarts_as_an_old_version_gets_pushes_on_all_links() {
-    let mut group = group(5, &Make::default(), 5);
-    group.crash(4);
-    let old = group.add(&name(4), 2, 4, &Make { lacks_tree: |_| true, ..Make::default() });
-    group.join(old, 0);
-    group.run(S(1));
-    assert!((0..4).all(|at| group.nodes[at].gossip.tree_links().unconfirmed == 1));
 }
 
 #[test]

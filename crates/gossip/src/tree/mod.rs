@@ -446,8 +446,7 @@ impl Link {
     }
 }
 
-/// Whether the links alone may not reach every member. An unconfirmed neighbour may be an older version, which passes
-/// records on by gossip, and gossip needs many senders.
+/// Whether the links alone may not reach every member. An unconfirmed neighbour may get none of their packets.
 fn needs_gossip(links: &PerLink<Option<Link>>) -> bool {
     links.iter().all(Option::is_none) || links.iter().flatten().any(|link| !link.is_confirmed)
 }

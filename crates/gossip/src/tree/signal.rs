@@ -1,8 +1,6 @@
 //! The control messages of the broadcast tree.
 //!
-//! A signal has the form of a `Delta` that requests keys, and its first key is a marker. A version without the tree
-//! finds none of these keys, and does nothing. A new message kind would count as a dropped packet there. No handshake
-//! could prevent that, because a member can restart as an older version at any time.
+//! A signal has the form of a `Delta` that requests keys, and its first key is a marker.
 
 use crate::records::RecordId;
 use crate::wire::{Ask, Body, DIGEST_ENTRIES_MAX};

@@ -26,19 +26,16 @@ pub struct Burst {
     pub lost_percent: u32,
     /// Share of the members that crash in the moment before the burst, in percent.
     pub gone_percent: usize,
-    /// Share of the members that behave like a version without the broadcast tree, in percent.
-    pub old_percent: usize,
 }
 
 impl Burst {
     /// 512 claims in a healthy group.
-    pub const HEALTHY: Self = Self { claims: 512, lost_percent: 0, gone_percent: 0, old_percent: 0 };
+    pub const HEALTHY: Self = Self { claims: 512, lost_percent: 0, gone_percent: 0 };
 
     /// The scenario that plays this burst.
     #[must_use]
     pub fn scenario(self, name: &str, about: &'static str) -> MembershipScenario {
-        let mut scenario =
-            MembershipScenario { old_percent: self.old_percent, ..MembershipScenario::new(name, about) };
+        let mut scenario = MembershipScenario::new(name, about);
         if self.gone_percent > 0 {
             let gone = MembershipTarget::Percent(self.gone_percent);
             scenario = scenario.at(Duration::ZERO, MembershipAction::Crash(gone));
@@ -52,7 +49,7 @@ impl Burst {
     }
 }
 
-pub(super) fn scenarios() -> [MembershipScenario; 5] {
+pub(super) fn scenarios() -> [MembershipScenario; 3] {
     let burst = Burst::HEALTHY;
     [
         burst.scenario("claim-burst", "16 members set 512 claims at once"),
@@ -60,14 +57,6 @@ pub(super) fn scenarios() -> [MembershipScenario; 5] {
             .scenario("claim-burst-loss", "512 claims, while a tenth of all datagrams is lost"),
         Burst { gone_percent: 10, ..burst }
             .scenario("claim-burst-crash", "512 claims, just after a tenth of all members has crashed"),
-        Burst { old_percent: 50, ..burst }.scenario(
-            "claim-burst-mixed",
-            "512 claims; half of the members run a version without the broadcast tree",
-        ),
-        Burst { old_percent: 100, ..burst }.scenario(
-            "claim-burst-gossip",
-            "512 claims; all members run a version without the broadcast tree",
-        ),
     ]
 }
 

@@ -98,13 +98,11 @@ pub struct Settings {
     pub sealed: bool,
     /// Whether the expiry gate is on. A test turns it off to show that it is needed.
     pub expiry_gate: bool,
-    /// Share of the members that behave like a version without the broadcast tree, in percent.
-    pub old_percent: usize,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { sealed: false, expiry_gate: true, old_percent: 0 }
+        Self { sealed: false, expiry_gate: true }
     }
 }
 
@@ -240,11 +238,8 @@ impl Member {
         let identity =
             Identity { id: name(start.index).into(), generation: start.generation, addr: addr(start.index) };
         let keyring = if start.settings.sealed { keyring_of(&[FIRST_KEY]) } else { Keyring::none() };
-        let mut gossip =
+        let gossip =
             Gossip::new(config, CLUSTER, Vec::new(), identity, keyring.clone(), start.seed, start.now);
-        if start.index as usize * 100 < start.members * start.settings.old_percent {
-            gossip.disable_tree();
-        }
         Self { gossip, index: start.index, keyring }
     }
 

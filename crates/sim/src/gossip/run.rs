@@ -70,11 +70,7 @@ pub struct MembershipOutcome {
 pub fn run(scenario: &MembershipScenario, options: &Options) -> MembershipOutcome {
     let nodes = options.nodes;
     assert!(nodes >= 8 && nodes > scenario.joiners + 1, "{}: {nodes} members are too few", scenario.name);
-    let settings = Settings {
-        sealed: scenario.sealed,
-        expiry_gate: options.expiry_gate,
-        old_percent: scenario.old_percent,
-    };
+    let settings = Settings { sealed: scenario.sealed, expiry_gate: options.expiry_gate };
     let setup = MembershipWorldOptions {
         seed: options.seed,
         members_max: nodes,

@@ -87,8 +87,6 @@ pub struct MembershipScenario {
     pub inbox_max: usize,
     /// Whether packets are encrypted.
     pub sealed: bool,
-    /// Share of the members that behave like a version without the broadcast tree, in percent.
-    pub old_percent: usize,
     /// Actions with their times.
     pub timeline: Vec<(Duration, MembershipAction)>,
     /// Additional time, compared with a healthy network, until all members know of a recovery.
@@ -143,7 +141,6 @@ impl MembershipScenario {
             drift_ppm: 100,
             inbox_max: INBOX_MAX,
             sealed: false,
-            old_percent: 0,
             timeline: Vec::new(),
             recovery_delay: Duration::ZERO,
             crash_known_within: S(30),

@@ -1,3 +1,0 @@
-//! A random number generator whose sequence is determined by a seed.
-
-pub use ringway_base::{Rng as Random, mix};
