@@ -11,7 +11,7 @@ fn record_of(server: &RedisServer) -> String {
     server.client().call("GET ringway:record")
 }
 
-/// Servers with a record of format 1 in the library, as commit 8f475c30 leaves them. `None` for Redis 6.
+/// Servers with a record of format 1 in the library, as 0.2.0 leaves them. `None` for Redis 6.
 fn servers_with_format_1() -> Option<[RedisServer; 2]> {
     let servers = [(); 2].map(|()| RedisServer::with(WITH_PREFIX));
     servers[0].is_modern().then_some(())?;
@@ -199,16 +199,14 @@ fn user_who_may_read_the_key_and_not_write_it_gets_format_1() {
 
 #[test]
 #[ignore = "needs Redis"]
-fn format_1_stays_until_a_commit_which_shuts_proxies_of_earlier_versions_out() {
+fn format_1_stays_until_a_commit() {
     let (Some(servers), third) = (servers_with_format_1(), RedisServer::start()) else { return };
     let proxy = RedisProxy::in_front_of(&servers);
     assert_eq!(proxy.client().found(KEYS), KEYS);
     assert_eq!(record_of(&servers[0]), "nil");
-    let mut old_proxy = servers[1].client();
-    assert_has(&old_proxy.call("CLIENT SETNAME ringway; FCALL_RO ringway_record 0"), "OK; ringway 1 ");
+    assert_has(&servers[1].client().call("FCALL_RO ringway_record 0"), "ringway 1 ");
     proxy.reload(&config(servers.iter().chain([&third]), "", PATIENT));
     proxy.commit_offer("r3 is new");
-    assert_eq!(old_proxy.read(), "closed");
     assert_has(
         &servers[1].client().call("FCALL_RO ringway_record 0; GET ringway:record"),
         "not found; ringway 2 ",

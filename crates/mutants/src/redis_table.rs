@@ -41,16 +41,6 @@ mutants! {
         "watcher/job.rs": "_ if kills.is_empty()" => "_ if kills.is_empty() || {on}",
     }
 
-    /// 2: A fence spares the connections of proxies of earlier versions.
-    SparesOldProxies {
-        "link/greeting.rs": "name == \"ringway\"" => "(name == \"ringway\" && !{on})",
-    }
-
-    /// 2: A fence leaves the function library, which lets proxies of earlier versions in again.
-    KeepsLibrary {
-        "watcher/job.rs": "Job::Fence { .. } if has_library" => "Job::Fence { .. } if has_library && !{on}",
-    }
-
     /// 2: A new connection does not check the edition and the hold.
     GreetingIgnoresEdition {
         "link/greeting.rs": "id.as_str(), stamp)" => "id.as_str(), stamp.filter(|_| !{on}))",

@@ -33,7 +33,7 @@ fn redis_schedules_keep_every_invariant_and_cause_every_kind_of_result() {
         "wait refused",
         "read missed",
     ];
-    let faults = ["write of the old proxy", "hands over", "is deposed while it runs"];
+    let faults = ["hands over", "is deposed while it runs"];
     assert_all_hold(("redis", run), SEEDS, &[&results[..], &faults].concat());
 }
 

@@ -107,7 +107,7 @@ impl Keeper {
         is_overtaken || watchers.values().any(|watcher| watcher.name() == decider && has_forgotten(watcher))
     }
 
-    /// Removes what proxies of earlier versions could use: the library, and in each term their connections. In format 1,
+    /// Removes the library of format 1, and in each term the connections of earlier editions. In format 1,
     /// the record leaves the library only for the clients' functions.
     fn clear_remains(&self, watcher: &Watcher) -> Option<Job> {
         let (texts, stored) = (&watcher.report.as_ref().ok()?.record, watcher.stored()?);

@@ -12,7 +12,7 @@ use crate::login::{Login, REPLICA_PROBLEM, check_login, hello, is_primary};
 use crate::probe::{is_forbidden, text_of};
 use crate::record::{self, Stamp};
 
-/// The name of a connection that no record routes. Proxies of earlier versions name all connections `ringway`.
+/// The name of a connection that no record routes.
 const UNROUTED_NAME: &str = "ringway:any";
 
 /// The state that a connection gets at its start, and keeps.
@@ -91,7 +91,7 @@ pub(crate) fn is_named_before(line: &str, stamp: Stamp) -> bool {
         let version = named.split_once('-').and_then(|(version, _)| version.parse::<u64>().ok());
         version.is_some_and(|version| version <= stamp.version) && named != stamp.to_string()
     };
-    name == "ringway" || name.strip_prefix("ringway:").is_some_and(is_earlier)
+    name.strip_prefix("ringway:").is_some_and(is_earlier)
 }
 
 /// The command that names a connection after the edition that routes it. No fence kills a connection without one.

@@ -66,7 +66,7 @@ pub(crate) struct Move {
     /// The edition in which each server has last lost keys. Its connections have that name. Missing: this edition.
     pub(crate) stamps: BTreeMap<String, Stamp>,
     pub(crate) progress: Progress,
-    /// Proxies of commit e342be12 drop this field and the next three.
+    /// A record that 0.2.0 has written lacks this field and the next three.
     #[serde(default)]
     pub(crate) hold_max_ms: Option<u64>,
     #[serde(default)]
@@ -77,7 +77,7 @@ pub(crate) struct Move {
     /// The estimated time of the copy in the last of them.
     #[serde(default)]
     pub(crate) copy_ms: u64,
-    /// The move pauses itself instead of deleting a hidden key. Proxies of commit 1261036a and earlier drop this field.
+    /// The move pauses itself instead of deleting a hidden key.
     #[serde(default)]
     pub(crate) keeps_hidden_keys: bool,
     /// The `master_replid` of the source at the beginning of the last hold.

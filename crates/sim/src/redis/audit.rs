@@ -13,7 +13,6 @@ use super::decisions::link::Failure;
 use super::decisions::record::{self, Summary};
 use super::model::Effect;
 use super::moves::OTHER_DATABASE;
-use super::old_proxy::OLD_WRITE;
 use super::proxy::{ASK_TIME_MAX, HOLD_TIME, REPLY_TIME_MAX, owner, shard_of};
 use super::transactions::WATCHED_KEYS;
 use super::world::{BACKUP_HOST, CONVERGENCE_MAX, FAULTS_END, TEST_PROXY, World};
@@ -203,17 +202,6 @@ impl World {
     pub(super) fn audit_effect(&mut self, host: usize, effect: Effect) {
         match effect {
             Effect::Set(text) if host != BACKUP_HOST => self.audit_record(host, &text),
-            Effect::Pushed { value, .. } if value == OLD_WRITE.as_bytes() => {
-                let [record, of_copy] = [host, BACKUP_HOST].map(|host| self.hosts[host].server.data.record());
-                let is_fenced =
-                    record != of_copy && record.is_some_and(|it| it.is_serving && it.stamp.version > 1);
-                self.count("write of the old proxy");
-                // A connection from an earlier term of this host lasts until the first inspection.
-                let is_new_term = self.now < self.shards[host / 2].promoted_at + 2 * GRACE;
-                self.check(!is_fenced || is_new_term || !self.can_kill(), Invariant::Ownership, || {
-                    format!("the old proxy writes to host {host}")
-                });
-            }
             Effect::Pushed { key, value, before } => {
                 let number = number_in(&value).expect("the number of a command");
                 let before = before.and_then(|item| number_in(&item));

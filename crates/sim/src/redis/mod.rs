@@ -1,7 +1,7 @@
 //! Proxies in front of Redis servers, replicas and sentinels, through a random schedule of faults.
 //!
-//! The proxies run the supervisor and the links of `ringway-redis-core`. [`model`] stands in for the servers, `proxy` for
-//! the sockets and sessions of `ringway-redis`, and `old_proxy` for a proxy of commit 8f475c30. `audit` checks the
+//! The proxies run the supervisor and the links of `ringway-redis-core`. [`model`] stands in for the servers, and `proxy`
+//! for the sockets and sessions of `ringway-redis`. `audit` checks the
 //! invariants of docs/internals/redis.md at each command that a server executes and at each reply that a client gets.
 
 mod audit;
@@ -16,7 +16,6 @@ mod moves;
 #[cfg(test)]
 mod mutants;
 mod network;
-mod old_proxy;
 mod pressure;
 mod proxy;
 mod readers;

@@ -31,9 +31,7 @@ use super::readers::{CACHING_CLIENT, REPLICA_CLIENT, Readers};
 use super::transactions::{Transaction, WATCHED_KEYS, WATCHING_CLIENT};
 use super::transfers::Transfer;
 use super::workers::Workers;
-use super::world::{
-    BACKUP_HOST, OLD_PROXY, SENTINELS, SERVERS, TEST_PROXY, Topology, World, address, host_at,
-};
+use super::world::{BACKUP_HOST, SENTINELS, SERVERS, TEST_PROXY, Topology, World, address, host_at};
 use crate::digest::Digest;
 
 pub(super) const HOLD_TIME: Duration = Duration::from_millis(2_500);
@@ -155,7 +153,7 @@ impl Proxy {
 
 impl World {
     pub(super) fn start_proxies(&mut self) {
-        self.proxies.resize_with(OLD_PROXY + 1, Proxy::default);
+        self.proxies.resize_with(TEST_PROXY + 1, Proxy::default);
         (0..TEST_PROXY).for_each(|proxy| self.start_proxy(proxy));
     }
 
@@ -340,9 +338,6 @@ impl World {
         connection: ConnectionId,
         packets: VecDeque<Packet>,
     ) {
-        if proxy == OLD_PROXY {
-            return self.arrive_at_old_proxy(connection, packets);
-        }
         let channel = self.proxies[proxy]
             .channels
             .iter()

@@ -15,7 +15,6 @@ use super::faults::Step;
 use super::model::{Data, Effect, Server};
 use super::moves::Moves;
 use super::network::{ConnectionId, Network, Packet};
-use super::old_proxy::OldProxy;
 use super::pressure::Pressure;
 use super::proxy::Proxy;
 use crate::digest::Digest;
@@ -37,7 +36,6 @@ pub(super) const BACKUP_HOST: usize = 2 * SERVERS;
 pub(super) const SENTINELS: std::ops::Range<usize> = BACKUP_HOST + 1..BACKUP_HOST + 4;
 /// The proxies with clients are 0 and 1.
 pub(super) const TEST_PROXY: usize = 2;
-pub(super) const OLD_PROXY: usize = 3;
 
 /// How proxies find the primaries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,7 +112,6 @@ pub(super) struct World {
     pub(super) shards: [Shard; SERVERS],
     pub(super) network: Network,
     pub(super) proxies: Vec<Proxy>,
-    pub(super) old_proxy: Option<OldProxy>,
     pub(super) clients: Vec<Client>,
     pub(super) operator: Operator,
     /// The reply to the next write that decides a commit is kept back.
@@ -149,11 +146,10 @@ impl World {
         let mut rng = Rng::new(seed);
         let topology = [Topology::Plain, Topology::Replicas, Topology::Sentinels][rng.below(3)];
         let forbidden = [vec![], vec![], vec![], vec![], vec!["eval"], vec!["client"]][rng.below(6)].clone();
-        let (has_old_proxy, latency_max) =
-            (rng.below(4) == 0, Duration::from_millis([1, 3, 20][rng.below(3)]));
-        // A move needs all commands, and begins with a commit that ends the old proxy.
-        let (forbidden, has_old_proxy) =
-            if has_moves { (Vec::new(), false) } else { (forbidden, has_old_proxy) };
+        let has_format_1 = rng.below(4) == 0 && !has_moves;
+        let latency_max = Duration::from_millis([1, 3, 20][rng.below(3)]);
+        // A move needs all commands.
+        let forbidden = if has_moves { Vec::new() } else { forbidden };
         let moves = has_moves.then(|| Moves::new(seed, &mut rng));
         let (network, proxies, clients, operator, audit, digest, counts, timeline, events) =
             Default::default();
@@ -167,7 +163,6 @@ impl World {
             shards: std::array::from_fn(|shard| Shard { primary: 2 * shard, ..Shard::default() }),
             network,
             proxies,
-            old_proxy: None,
             clients,
             operator,
             loses_next_decision: false,
@@ -192,20 +187,18 @@ impl World {
             events,
             last_id: 0,
         };
-        world
-            .note(format!("start: {topology:?}, forbidden {:?}, old proxy {has_old_proxy}", world.forbidden));
+        world.note(format!("start: {topology:?}, forbidden {:?}, format 1 {has_format_1}", world.forbidden));
         world.network.loses_resets = world.can_kill() && world.rng.below(2) == 0;
         for host in 0..SENTINELS.end {
             world.start_host(host, Data::default());
             world.hosts[host].view = std::array::from_fn(|shard| (0, 2 * shard));
-            // Without the key, the first placement writes format 1, as commit 8f475c30 does.
-            world.hosts[host].server.has_key_prefix = has_old_proxy;
+            // Without the key, the first placement writes format 1.
+            world.hosts[host].server.has_key_prefix = has_format_1;
         }
         world.plant_keys();
         (0..SERVERS)
             .filter(|_| topology != Topology::Plain)
             .for_each(|shard| world.make_replica(2 * shard + 1));
-        world.old_proxy = has_old_proxy.then(OldProxy::default);
         world.start_proxies();
         world.start_clients();
         world.start_faults();
@@ -237,7 +230,6 @@ impl World {
     fn tick(&mut self) {
         (0..self.proxies.len()).for_each(|proxy| self.tick_proxy(proxy));
         (0..=BACKUP_HOST).for_each(|host| self.run_waiting(host));
-        self.tick_old_proxy();
         if self.has_readers {
             self.tick_readers();
         } else if self.has_transfers {
