@@ -50,7 +50,6 @@ mod operators;
 mod overview;
 mod page;
 mod pools;
-mod public_names;
 mod rebalance_metrics;
 mod redis;
 mod reload;

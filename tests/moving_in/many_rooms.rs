@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use ringway_load::random::Random;
+use ringway_base::Rng;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -79,7 +79,7 @@ async fn serve(rooms: Rooms, server: usize, address: SocketAddr) {
 }
 
 /// Connects again whenever its connection has ended, or its `visits` say so.
-async fn be_member(proxy: SocketAddr, room: usize, mut visits: Option<Random>) {
+async fn be_member(proxy: SocketAddr, room: usize, mut visits: Option<Rng>) {
     let request =
         format!("GET /{room}/ws HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\r\n");
     loop {
@@ -161,7 +161,7 @@ fn disturb_rooms(proxies: usize) {
     choir.sites = (0..proxies).map(|_| Site::start(&choir.file(SERVERS - 1, None))).collect();
     for (room, member) in (0..count).flat_map(|room| (0..3).map(move |member| (room, member))) {
         let proxy = addr_of(&choir.sites[(room + member) % proxies].proxy.url);
-        choir.runtime.spawn(be_member(proxy, room, (member == 2).then(|| Random::new(room as u64))));
+        choir.runtime.spawn(be_member(proxy, room, (member == 2).then(|| Rng::new(room as u64))));
     }
     let owners = choir.settle("all rooms are open", |_| true);
 

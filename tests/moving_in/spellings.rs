@@ -9,7 +9,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
-use ringway_load::random::Random;
+use ringway_base::Rng;
 
 use super::Site;
 use crate::support::{Process, free_port, raw};
@@ -112,7 +112,7 @@ struct Spelling {
     is_public: bool,
 }
 
-struct Speller(Random);
+struct Speller(Rng);
 
 impl Speller {
     fn pick<'t>(&mut self, texts: &[&'t str]) -> &'t str {
@@ -271,7 +271,7 @@ fn send_spellings(name: &str, seed: u64) {
 
     let count =
         std::env::var("RINGWAY_SPELLINGS").map_or(SPELLINGS, |text| text.parse().unwrap()).div_ceil(3);
-    let (mut speller, mut dangerous, mut harmless, mut rewritten) = (Speller(Random::new(seed)), 0, 0, 0);
+    let (mut speller, mut dangerous, mut harmless, mut rewritten) = (Speller(Rng::new(seed)), 0, 0, 0);
     for _ in 0..count {
         let Spelling { request, prefixed, breaks_no_guard, is_public } = speller.spelling();
         let [direct, guarded, public, by_rules] =

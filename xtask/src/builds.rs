@@ -8,9 +8,16 @@ use crate::profiles::RELEASE;
 use crate::run::{self, check, target_dir};
 use crate::tools::{self, GIT_TRUSTS_CHECKOUT};
 
-/// The commit of the first release. Every later release opens its data, and a cluster can return to it (docs/internals/storage.md).
-pub(crate) const FIRST_RELEASE: &str = "d743eceb2a30b4bf549bb17010823f7b4e87ad87";
 const BUILD: [&str; 6] = ["build", "--profile", RELEASE, "--locked", "--package", "ringway"];
+
+/// The commit of the latest release, from its heading in the changelog.
+pub(crate) fn latest_release() -> Result<String> {
+    let changelog = std::fs::read_to_string("CHANGELOG.md").context("cannot read CHANGELOG.md")?;
+    let commit = changelog
+        .lines()
+        .find_map(|line| line.strip_prefix("## ")?.split_once("(commit ")?.1.strip_suffix(')'));
+    commit.map(str::to_owned).context("no heading of CHANGELOG.md names a commit")
+}
 
 /// Builds this checkout. Returns the path of its program.
 pub(crate) fn this_build() -> Result<PathBuf> {

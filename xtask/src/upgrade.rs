@@ -1,5 +1,5 @@
 //! Takes a running cluster from an earlier release to this build and back, one process after the other and under an
-//! audited load: `cargo xtask long upgrade [COMMIT|PROGRAM]`. The default is the first release.
+//! audited load: `cargo xtask long upgrade [COMMIT|PROGRAM]`. The default is the latest release.
 //!
 //! Five nodes hold three copies of every key, with two proxies in front. A third proxy, of this build, treats these two
 //! proxies as ordinary servers. It stands for the load balancer that hides a proxy's restart from clients: it receives
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::builds::{self, FIRST_RELEASE};
+use crate::builds;
 use crate::loopback_cluster::{ADMIN, DATA, LoopbackCluster, NODES, ROUTES, host, name, scrape, settle};
 use crate::processes::{LoggedProcess, sleep, sum_of};
 use crate::run;
@@ -33,7 +33,8 @@ const LOAD_MAX: &str = "2h";
 /// Fails if the load got an error, a write was lost, a read was stale, a gossip packet was dropped, or a process did
 /// not start, settle or end.
 pub(crate) fn run(earlier: Option<&str>) -> Result<()> {
-    let earlier = &builds::other_build(earlier.unwrap_or(FIRST_RELEASE))?;
+    let latest_release = builds::latest_release()?;
+    let earlier = &builds::other_build(earlier.unwrap_or(&latest_release))?;
     let this_build = &builds::this_build()?;
     let mut cluster = LoopbackCluster::start("upgrade/run", earlier, PROXIES, None)?;
     println!("logs and data: {}", cluster.dir.display());

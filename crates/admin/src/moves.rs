@@ -84,7 +84,7 @@ pub(super) async fn order(
             let row = row_of(&table, query.required("key")?);
             let to = query.get("to").map(str::to_owned);
             let change =
-                table.end_hold_to(row.clone(), query.hold_or_mover()?, verb == RowVerb::Switch, to).await?;
+                table.end_hold(row.clone(), query.hold_or_mover()?, verb == RowVerb::Switch, to).await?;
             Ok(view(row, change))
         }
         RowVerb::Set | RowVerb::Remove => {

@@ -139,7 +139,7 @@ impl PoolView {
             "its list of backends has not been read yet",
             remedy,
         );
-        Self { idle: false, level: Level::Problem, problems: vec![(&finding).into()], ..self }
+        Self { idle: false, level: Level::Problem, findings: vec![(&finding).into()], ..self }
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use ringway_member::clock::wall_generation;
 
-use super::api::{AwaitedView, CpuWaitView, HereView, MapView, MemberView, MembersView, WaitingView};
+use super::api::{AwaitedView, CpuWaitView, HereView, MemberView, MembersView, WaitingView};
 use super::client::{AdminClient, member_url};
 
 /// Longest wait for one node, which then counts as unreachable.
@@ -104,11 +104,7 @@ async fn fetch_cpu_wait(admin: Option<&str>) -> Option<CpuWaitView> {
 /// Asks one node. `None` if the node does not answer.
 async fn fetch_report(admin: Option<&str>) -> Option<HereView> {
     let mut node = AdminClient::connect(&member_url(admin?)).await.ok()?;
-    match node.get("/v1/report").await {
-        Ok(report) => Some(report),
-        // Earlier versions have the report only in the map, which costs more to make and to send.
-        Err(_) => node.get::<MapView>("/v1/map").await.ok()?.claims?.here,
-    }
+    node.get("/v1/report").await.ok()
 }
 
 /// Adds the partitions of equal reasons up. The rows with the most partitions come first.

@@ -282,9 +282,7 @@ pub(super) fn members(responder_id: &str, map: &Map, view: &ClusterView) -> Memb
         digest: map.digest().to_string(),
         members: view.members.iter().map(|status| member(status, view)).collect(),
         health_ignored: false,
-        broken_paths: view.broken_paths.iter().map(ToString::to_string).collect(),
-        findings: None,
-        warnings: Vec::new(),
+        findings: Vec::new(),
         backends: view.backends.as_ref().map(|listed| backends(listed, view)),
         zone_traffic: None,
     }
@@ -312,7 +310,6 @@ fn backends(listed: &Listed, view: &ClusterView) -> BackendsView {
         warming: BTreeMap::new(),
         companions: crate::announced::companions(view),
         stores: crate::stores::view(view),
-        answers: Vec::new(),
     }
 }
 

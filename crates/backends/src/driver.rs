@@ -80,9 +80,7 @@ impl BackendSettings {
         self.owner_changes = if has_failover { OwnerChanges::AtOnce } else { OwnerChanges::ByCommit };
         match &mut self.source {
             Source::Kubernetes(options) => options.pods.have_data |= !has_failover,
-            Source::Gossip(options) if has_failover => {
-                self.source = Source::GossipWithFallback(options.clone())
-            }
+            Source::Gossip(options) => options.may_use_drained = has_failover,
             _ => {}
         }
     }
@@ -124,6 +122,8 @@ pub struct ListContext {
     pub has_run_before: bool,
     /// The host names that the filter wants to be looked up soon.
     pub doubted_hosts: DoubtedHosts,
+    /// Only the backends of this zone are used, if it has any.
+    pub own_zone: Option<ZoneName>,
 }
 
 impl std::fmt::Debug for ListContext {
@@ -148,39 +148,11 @@ pub struct Backends {
 }
 
 impl Backends {
-    /// Starts to read the source and to check the backends, on the current tokio runtime.
+    /// Starts to read the source and to check the backends, on the current tokio runtime. `section` is the one of the
+    /// configuration that names the source, such as `backends`.
     #[must_use]
-    pub fn start(options: BackendsOptions) -> Self {
-        Self::start_section("backends".to_owned(), options)
-    }
-
-    /// Does the same as [`Self::start`]. `section` is the one of the configuration that names the source, for messages.
-    #[must_use]
-    pub fn start_section(section: String, options: BackendsOptions) -> Self {
-        Self::start_filtered(section, options, None)
-    }
-
-    /// Does the same as [`Self::start_section`], but all lists pass the filter.
-    #[must_use]
-    pub fn start_filtered(section: String, options: BackendsOptions, filter: Option<ListFilter>) -> Self {
-        Self::start_with(section, options, ListContext { filter, ..ListContext::default() })
-    }
-
-    /// Does the same as [`Self::start_section`], with a filter and a group.
-    #[must_use]
-    pub fn start_with(section: String, options: BackendsOptions, context: ListContext) -> Self {
-        Self::start_in_zone(section, options, context, None)
-    }
-
-    /// Does the same as [`Self::start_with`]. With `own_zone`, only the backends of that zone are used, if there are any.
-    #[must_use]
-    pub fn start_in_zone(
-        section: String,
-        options: BackendsOptions,
-        context: ListContext,
-        own_zone: Option<ZoneName>,
-    ) -> Self {
-        let ListContext { filter, group, state, has_run_before, doubted_hosts } = context;
+    pub fn start(section: String, options: BackendsOptions, context: ListContext) -> Self {
+        let ListContext { filter, group, state, has_run_before, doubted_hosts, own_zone } = context;
         let BackendsOptions { settings, id, admin, version, backends, connector, seed } = options;
         let BackendSettings { source, ring_name, hold_removed, health, owner_changes, .. } = backends.clone();
         let ring = settings.algorithm.ring();
@@ -204,8 +176,7 @@ impl Backends {
         let has_commits = owner_changes != OwnerChanges::AtOnce;
         if has_commits && let Some(list) = state.list(&section) {
             // In a registry, a new backend may only be the first one to start.
-            let is_written_list =
-                matches!(source, Source::List(_) | Source::File(_) | Source::TolerantFile(_));
+            let is_written_list = matches!(source, Source::List(_) | Source::File(_));
             plane.restore(list, is_written_list && !has_run_before && !state.is_inherited());
         }
         let snapshot = SnapshotCell::new(Map::empty(Arc::clone(plane.settings())));

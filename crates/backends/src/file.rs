@@ -10,7 +10,7 @@
 //! | `resolver` | the DNS settings for host names in the list |
 //!
 //! If the file is missing, empty, no list or longer than [`FILE_BYTES_MAX`], the problem is reported and the last list
-//! stays in use. With [`TolerantFileOptions`], an invalid entry does not stop the others. A changed text counts only
+//! stays in use. An invalid entry does not stop the others. A changed text counts only
 //! after two reads in a row have returned it, because a half-written file may be a valid list of fewer backends.
 
 use std::fmt;
@@ -38,26 +38,40 @@ const SETTLE_TIME: Duration = Duration::from_millis(250);
 /// Time after which a read that blocks is reported as a problem. The read itself continues.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Parses a file's text. The error names the cause and the line.
-pub type ParseList = Arc<dyn Fn(&str) -> Result<Vec<ListedBackend>, String> + Send + Sync>;
+/// Parses a file's text entry by entry. An error concerns the whole file, and names the cause and the line.
+pub type ParseEntries = Arc<dyn Fn(&str) -> Result<Vec<FileEntry>, String> + Send + Sync>;
 
-/// A file that lists backends.
+/// An entry of a list file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum FileEntry {
+    /// A backend.
+    Valid(ListedBackend),
+    /// An entry that lists no backend.
+    Invalid {
+        /// The name as it is written. The backend of this name keeps its last valid form.
+        name: String,
+        /// The cause, the line and the entry, for people.
+        problem: String,
+    },
+}
+
+/// A file that lists backends, and whose invalid entries do not stop the others.
 #[derive(Clone)]
 pub struct FileOptions {
     /// The file, or a symbolic link to it.
     pub path: PathBuf,
     /// The parser for the file's text.
-    pub parse: ParseList,
+    pub parse: ParseEntries,
     /// The DNS settings for host names in the list.
     pub resolver: ResolverOptions,
 }
 
 impl FileOptions {
-    /// Reads the list once. Blocks the thread.
+    /// Reads the entries once. Blocks the thread.
     ///
     /// # Errors
     /// The file cannot be read, or is no list. The message names the cause, but not the path.
-    pub fn read(&self) -> Result<Vec<ListedBackend>, String> {
+    pub fn read(&self) -> Result<Vec<FileEntry>, String> {
         (self.parse)(&decode_text(read_whole(&self.path, FILE_BYTES_MAX)?)?)
     }
 }
@@ -78,73 +92,9 @@ impl PartialEq for FileOptions {
 
 impl Eq for FileOptions {}
 
-/// Parses a file's text entry by entry. An error concerns the whole file, and names the cause and the line.
-pub type ParseEntries = Arc<dyn Fn(&str) -> Result<Vec<FileEntry>, String> + Send + Sync>;
-
-/// An entry of a list file.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum FileEntry {
-    /// A backend.
-    Valid(ListedBackend),
-    /// An entry that lists no backend.
-    Invalid {
-        /// The name as it is written. The backend of this name keeps its last valid form.
-        name: String,
-        /// The cause, the line and the entry, for people.
-        problem: String,
-    },
-}
-
-/// A file that lists backends, and whose invalid entries do not stop the others.
-#[derive(Clone)]
-pub struct TolerantFileOptions {
-    /// The file, or a symbolic link to it.
-    pub path: PathBuf,
-    /// The parser for the file's text.
-    pub parse: ParseEntries,
-    /// The DNS settings for host names in the list.
-    pub resolver: ResolverOptions,
-}
-
-impl TolerantFileOptions {
-    /// Reads the entries once. Blocks the thread.
-    ///
-    /// # Errors
-    /// The file cannot be read, or is no list. The message names the cause, but not the path.
-    pub fn read(&self) -> Result<Vec<FileEntry>, String> {
-        (self.parse)(&decode_text(read_whole(&self.path, FILE_BYTES_MAX)?)?)
-    }
-}
-
-impl From<FileOptions> for TolerantFileOptions {
-    fn from(FileOptions { path, parse, resolver }: FileOptions) -> Self {
-        let parse = move |text: &str| Ok(parse(text)?.into_iter().map(FileEntry::Valid).collect());
-        Self { path, parse: Arc::new(parse), resolver }
-    }
-}
-
-impl fmt::Debug for TolerantFileOptions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { path, parse: _, resolver } = self;
-        f.debug_struct("TolerantFileOptions")
-            .field("path", path)
-            .field("resolver", resolver)
-            .finish_non_exhaustive()
-    }
-}
-
-/// Ignores `parse` in comparisons, because all files have the same syntax.
-impl PartialEq for TolerantFileOptions {
-    fn eq(&self, other: &Self) -> bool {
-        self.path == other.path && self.resolver == other.resolver
-    }
-}
-
-impl Eq for TolerantFileOptions {}
-
 /// Reads the file every second, until the receiver is dropped.
-pub(crate) async fn follow_file(options: TolerantFileOptions, readings: mpsc::Sender<Reading>) {
-    let TolerantFileOptions { path, parse, resolver: _ } = options;
+pub(crate) async fn follow_file(options: FileOptions, readings: mpsc::Sender<Reading>) {
+    let FileOptions { path, parse, resolver: _ } = options;
     let mut unconfirmed = None;
     let mut accepted = None;
     loop {
@@ -246,11 +196,11 @@ mod tests {
     use crate::source::Source;
 
     /// Parses lines that each have an id and an address.
-    fn parse(text: &str) -> Result<Vec<ListedBackend>, String> {
+    fn parse(text: &str) -> Result<Vec<FileEntry>, String> {
         let backend = |line: &str| {
             let (name, address) = line.split_once(' ').ok_or("a line without an address")?;
             let id = name.parse().map_err(|error: ringway_topology::NameError| error.to_string())?;
-            Ok(ListedBackend::new(id, address.parse()?))
+            Ok(FileEntry::Valid(ListedBackend::new(id, address.parse()?)))
         };
         text.lines().map(backend).collect()
     }
@@ -313,7 +263,7 @@ mod tests {
         let path = dir.path().join("list");
         fs::write(&path, "a 127.0.0.1:80\nb 127.0.0.2:80\n").unwrap();
         let (sender, mut readings) = mpsc::channel(1);
-        tokio::spawn(follow_file(options(path.clone()).into(), sender));
+        tokio::spawn(follow_file(options(path.clone()), sender));
         let ids =
             |reading: Reading| reading.unwrap().backends.iter().map(|b| b.id.to_string()).collect::<String>();
         assert_eq!(ids(readings.recv().await.unwrap()), "ab");
@@ -358,7 +308,7 @@ mod tests {
     #[test]
     fn invalid_file_entry_has_the_id_that_its_name_suggests() {
         let invalid = FileEntry::Invalid { name: "Web_2".to_owned(), problem: "line 2: typo".to_owned() };
-        let valid = FileEntry::Valid(parse("a 127.0.0.1:80").unwrap().remove(0));
+        let valid = parse("a 127.0.0.1:80").unwrap().remove(0);
         assert_eq!(listing(vec![valid, invalid.clone()]).unwrap().invalid[0].1.id, "web-2".parse().ok());
         assert_eq!(listing(vec![invalid]), Err("line 2: typo".to_owned()));
     }

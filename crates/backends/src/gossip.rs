@@ -23,6 +23,8 @@ pub type GroupViews = watch::Receiver<Arc<ClusterView>>;
 pub struct GossipOptions {
     /// The pool that their companions name. `None`: the only one of the group.
     pub pool: Option<ClusterName>,
+    /// Drained servers get the keys while none is active. Not for servers that store values.
+    pub may_use_drained: bool,
 }
 
 impl GossipOptions {
@@ -56,7 +58,6 @@ impl GossipOptions {
 /// Sends the list for each view of the group, until the receiver is dropped.
 pub(crate) async fn follow_group(
     options: GossipOptions,
-    may_use_drained: bool,
     group: Option<GroupViews>,
     readings: mpsc::Sender<Reading>,
 ) {
@@ -81,7 +82,7 @@ pub(crate) async fn follow_group(
             }
             Err(problem) => (servers::kept_list(all, &in_use), Some(problem)),
         };
-        let list = servers::fall_back(list, may_use_drained);
+        let list = servers::fall_back(list, options.may_use_drained);
         // A list ends a problem, so during a problem only a changed list is sent.
         let is_due = std::mem::replace(&mut last_list, list.clone()) != list || problem.is_none();
         let listing =

@@ -39,7 +39,7 @@
 //!     ListedBackend::new("web-1".parse()?, "127.0.0.1:8080".parse()?),
 //!     ListedBackend::new("web-2".parse()?, "127.0.0.1:8081".parse()?),
 //! ];
-//! let backends = Backends::start(BackendsOptions {
+//! let backends = Backends::start("backends".to_owned(), BackendsOptions {
 //!     settings: ClusterSettings::new("shop".parse()?, PartitionCount::new(1_024).unwrap()),
 //!     id: "proxy-1".parse()?,
 //!     admin: None,
@@ -47,7 +47,7 @@
 //!     backends: BackendSettings::new(Source::List(list)),
 //!     connector: CheckConnector::plain(),
 //!     seed: 1,
-//! });
+//! }, Default::default());
 //! backends.map_changed().changed().await?;
 //! assert_eq!(backends.snapshot().load().nodes().len(), 2);
 //! # Ok(())
@@ -83,7 +83,7 @@ pub use dns::{DnsOptions, DnsRecords};
 pub use driver::{BackendSettings, Backends, BackendsOptions, BackendsReloader, ListContext, ListFilter};
 pub use endpoint::{ClientTls, Endpoint, HttpConnection};
 pub use etcd::EtcdOptions;
-pub use file::{FileEntry, FileOptions, ParseEntries, ParseList, TolerantFileOptions};
+pub use file::{FileEntry, FileOptions, ParseEntries};
 pub use gossip::{GossipOptions, GroupViews};
 pub use kubernetes::{ApiAccess, KubernetesOptions, ServicePort};
 pub use list::{BackendAddress, ListedBackend, ipv4_twins};

@@ -12,8 +12,7 @@ use crate::listing::{Listing, Reading};
 use crate::resolve::{self, ListAdditions};
 use crate::resolver::ResolverOptions;
 use crate::{
-    ConsulOptions, DnsOptions, EtcdOptions, FileOptions, TolerantFileOptions, ZooKeeperOptions, consul, dns,
-    etcd, file, zookeeper,
+    ConsulOptions, DnsOptions, EtcdOptions, FileOptions, ZooKeeperOptions, consul, dns, etcd, file, zookeeper,
 };
 
 /// The source of the list of backends.
@@ -21,10 +20,8 @@ use crate::{
 pub enum Source {
     /// The configuration file or the command line.
     List(Vec<ListedBackend>),
-    /// A separate file, which is read again every second. One invalid entry makes the whole file unusable.
+    /// A separate file, which is read again every second.
     File(FileOptions),
-    /// Like [`Self::File`], but an invalid entry does not stop the others.
-    TolerantFile(TolerantFileOptions),
     /// DNS records.
     Dns(DnsOptions),
     /// Keys in etcd.
@@ -37,8 +34,6 @@ pub enum Source {
     Gossip(GossipOptions),
     /// The pods of a Service in Kubernetes.
     Kubernetes(KubernetesOptions),
-    /// Like [`Self::Gossip`], but drained servers get the keys while none is active. Not for servers that store values.
-    GossipWithFallback(GossipOptions),
 }
 
 /// The setting that names the source, for messages.
@@ -46,12 +41,12 @@ impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::List(_) => "backends.list",
-            Self::File(_) | Self::TolerantFile(_) => "backends.file",
+            Self::File(_) => "backends.file",
             Self::Dns(_) => "backends.dns",
             Self::Etcd(_) => "backends.etcd",
             Self::Consul(_) => "backends.consul",
             Self::ZooKeeper(_) => "backends.zookeeper",
-            Self::Gossip(_) | Self::GossipWithFallback(_) => "backends.gossip",
+            Self::Gossip(_) => "backends.gossip",
             Self::Kubernetes(_) => "backends.kubernetes",
         })
     }
@@ -68,18 +63,14 @@ impl Source {
     /// The options of a source that reads a gossip group.
     #[must_use]
     pub fn gossip(&self) -> Option<&GossipOptions> {
-        if let Self::Gossip(options) | Self::GossipWithFallback(options) = self {
-            Some(options)
-        } else {
-            None
-        }
+        if let Self::Gossip(options) = self { Some(options) } else { None }
     }
 
     /// Whether the source is service discovery, whose list changes without an operator. Announced backends keep their names,
     /// so they do not count.
     #[must_use]
     pub fn is_discovery(&self) -> bool {
-        !matches!(self, Self::List(_) | Self::Gossip(_) | Self::GossipWithFallback(_))
+        !matches!(self, Self::List(_) | Self::Gossip(_))
     }
 
     /// Whether the list never changes: it is in the configuration, and has only IP addresses.
@@ -97,11 +88,8 @@ impl Source {
     /// Like [`Self::run`], but applies `additions` to every list.
     pub(crate) async fn run_with(self, additions: ListAdditions, observations: mpsc::Sender<Observation>) {
         let resolver = match &self {
-            Self::List(_) | Self::Gossip(_) | Self::GossipWithFallback(_) | Self::Kubernetes(_) => {
-                ResolverOptions::default()
-            }
+            Self::List(_) | Self::Gossip(_) | Self::Kubernetes(_) => ResolverOptions::default(),
             Self::File(options) => options.resolver.clone(),
-            Self::TolerantFile(options) => options.resolver.clone(),
             Self::Dns(options) => options.resolver.clone(),
             Self::Etcd(options) => options.resolver.clone(),
             Self::Consul(options) => options.resolver.clone(),
@@ -120,16 +108,12 @@ impl Source {
                     std::future::pending::<()>().await;
                 }
             }
-            Self::File(options) => file::follow_file(options.into(), readings).await,
-            Self::TolerantFile(options) => file::follow_file(options, readings).await,
+            Self::File(options) => file::follow_file(options, readings).await,
             Self::Dns(options) => dns::follow_records(options, readings).await,
             Self::Etcd(options) => etcd::follow_prefix(options, readings).await,
             Self::Consul(options) => consul::follow_service(options, readings).await,
             Self::ZooKeeper(options) => zookeeper::follow_children(options, readings).await,
-            Self::Gossip(options) => gossip::follow_group(options, false, additions.group, readings).await,
-            Self::GossipWithFallback(options) => {
-                gossip::follow_group(options, true, additions.group, readings).await
-            }
+            Self::Gossip(options) => gossip::follow_group(options, additions.group, readings).await,
             Self::Kubernetes(options) => kubernetes::follow_service(options, additions, readings).await,
         }
     }

@@ -20,7 +20,6 @@
 mod changes;
 mod colon;
 mod flags;
-mod former_names;
 mod problem;
 mod read;
 mod reference;
@@ -40,8 +39,6 @@ use std::path::Path;
 
 pub use changes::FileSettings;
 pub use flags::{CheckValue, Flag, FlagForm, parse_flags, read_flags};
-#[expect(deprecated, reason = "programs written for 0.1.0 use these names")]
-pub use former_names::settings::{Listen, Loaded};
 pub use problem::{Mark, PROBLEMS_MAX, Problem, Problems, Severity};
 pub use read::{decode_secret, listen_ip, parse_admin_tokens, read_password_file};
 pub use schema::json_schema;

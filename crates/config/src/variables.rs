@@ -12,8 +12,6 @@ use crate::tree::{Kind, Node};
 /// Values shorter than this are hidden only if they are the whole quoted text, because such short values also occur in
 /// ordinary words.
 const HIDDEN_CHARS_MIN: usize = 3;
-/// Braces are matched within this length, so that many unmatched ones take linear time.
-const BRACED_BYTES_MAX: usize = 4_096;
 
 /// Returns the value of an environment variable.
 pub(crate) type Environment<'e> = &'e dyn Fn(&str) -> Option<String>;
@@ -93,14 +91,14 @@ pub(crate) struct Values {
 enum VariableError {
     Unset(String),
     Empty(String),
-    /// The text between the braces is neither a name nor a name with a default.
+    /// The text between the braces is neither a name nor a name with a default, or its braces are not paired.
     Malformed(String),
 }
 
 /// Replaces the variables in a text. Returns `None` if the text has none.
 fn expand_variables(text: &str, environment: Environment<'_>) -> Result<Option<Values>, VariableError> {
     let (mut rest, mut out, mut variables) = (text, String::new(), BTreeMap::new());
-    let (are_braces_paired, mut has_nested) = (!has_open_brace(text), false);
+    let mut has_nested = false;
     while let Some(start) = rest.find("${") {
         let (before, variable) = rest.split_at(start);
         if let Some(before) = before.strip_suffix('$') {
@@ -111,15 +109,12 @@ fn expand_variables(text: &str, environment: Environment<'_>) -> Result<Option<V
         }
         // A `${` without a `}` in the same value is plain text. So the two values in `between: ["${", "}"]` have no
         // variable.
-        let Some(mut end) = variable.find('}') else { break };
-        let (name, mut default) = name_and_default(&variable[2..end])?;
+        let Some(first_end) = variable.find('}') else { break };
+        let end = matching_brace(variable)
+            .ok_or_else(|| VariableError::Malformed(variable[2..first_end].to_owned()))?;
+        let (name, default) = name_and_default(&variable[2..end])?;
         // As in a shell, the default also replaces an empty value.
         let value = environment(name).filter(|value| default.is_none() || !value.is_empty());
-        // A value with an open brace needs the `}` after the first one.
-        if are_braces_paired && !value.as_deref().is_some_and(has_open_brace) {
-            end = matching_brace(variable, end).unwrap_or(end);
-            default = name_and_default(&variable[2..end])?.1;
-        }
         has_nested |= value.is_none() && default.is_some_and(|it| it.contains("${") && it.contains('}'));
         let value = match (value, default) {
             (Some(value), None) if value.is_empty() => return Err(VariableError::Empty(name.to_owned())),
@@ -136,19 +131,10 @@ fn expand_variables(text: &str, environment: Environment<'_>) -> Result<Option<V
     Ok((out != text || !variables.is_empty()).then_some(Values { text: out, variables, has_nested }))
 }
 
-fn has_open_brace(text: &str) -> bool {
-    text.matches('{').count() > text.matches('}').count()
-}
-
 /// The end of the variable with which a text begins. A default may have braces, as in `${URL:-/kv/{key}}`.
-/// `first` is the position of the first `}`.
-fn matching_brace(variable: &str, first: usize) -> Option<usize> {
-    // In `${OPEN:-{}key}`, the default is one brace.
-    if variable[..first].ends_with('{') && !variable[first..].starts_with("}}") {
-        return None;
-    }
+fn matching_brace(variable: &str) -> Option<usize> {
     let mut depth = 0_usize;
-    variable.bytes().take(BRACED_BYTES_MAX).position(|byte| {
+    variable.bytes().position(|byte| {
         depth = depth + usize::from(byte == b'{') - usize::from(byte == b'}');
         byte == b'}' && depth == 0
     })
@@ -257,17 +243,14 @@ mod tests {
     }
 
     #[test]
-    fn defaults_with_braces_keep_their_released_meaning() {
-        for (text, expected) in [
-            ("${NONE:-${}", "${"),
-            ("${A:-${}", "a"),
-            ("${NONE:-${A}}", "${A}"),
-            ("${NONE:-{}key${NONE:-}}", "{key}"),
-            ("${NONE:-{}}", "{}"),
-            ("${OPEN:-/kv/{key}}", "/v2/{key}"),
-            ("{ ${A:-x{y}, ${NONE:-x{y} }", "{ a, x{y }"),
-        ] {
+    fn default_may_have_only_paired_braces() {
+        for (text, expected) in
+            [("${NONE:-{}}", "{}"), ("${NONE:-/kv/{key}}/x", "/kv/{key}/x"), ("{${A:-{x}}}", "{a}")]
+        {
             assert_eq!(after(text).as_deref(), Ok(expected), "{text}");
+        }
+        for text in ["${NONE:-${}", "${A:-x{y}"] {
+            assert!(matches!(after(text), Err(VariableError::Malformed(_))), "{text}");
         }
     }
 

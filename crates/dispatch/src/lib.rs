@@ -47,7 +47,6 @@ mod detour;
 pub mod dispatcher;
 pub mod failover;
 pub mod feed;
-mod former_names;
 mod health;
 pub mod hints;
 pub mod hold;

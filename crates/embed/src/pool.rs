@@ -172,11 +172,8 @@ impl BackendPool {
             connector: check_connector(&routing.upstream),
             seed: getrandom::u64().map_err(|error| PoolError::Random(error.to_string()))?,
         };
-        let backends = Backends::start_with(
-            "backends".to_owned(),
-            options,
-            ListContext { state, ..ListContext::default() },
-        );
+        let backends =
+            Backends::start("backends".to_owned(), options, ListContext { state, ..ListContext::default() });
         first_list(&backends, timeout).await?;
         let feed = ClusterFeed {
             snapshot: backends.snapshot(),

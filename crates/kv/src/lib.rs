@@ -60,7 +60,6 @@ mod disk;
 mod disk_file;
 mod dump;
 mod engine;
-mod former_names;
 mod metrics;
 mod node;
 mod options;
@@ -80,8 +79,6 @@ pub use compaction::Compacted;
 pub use disk::FatalHook;
 pub use dump::{DumpCounts, DumpError, DumpScope, LiveDump, NodeDump, format as dump_format};
 pub use engine::OpenError;
-#[expect(deprecated, reason = "programs written for 0.1.0 use these names")]
-pub use former_names::dump::Dumped;
 pub use options::{CHUNK_BYTES, Durability, KvOptions};
 pub use replica::{KvExport, KvImport, ReplicatedStore};
 pub use space::DiskSpace;

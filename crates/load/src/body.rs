@@ -96,7 +96,7 @@ fn is_json(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::random::mix;
+    use ringway_base::mix;
 
     #[test]
     fn json_parser_reads_the_same_key_from_the_body() {

@@ -308,7 +308,7 @@ fn sum(seconds: &[Counts]) -> Counts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::random::Random;
+    use ringway_base::Rng;
 
     const MS: u64 = 1_000_000;
 
@@ -335,7 +335,7 @@ mod tests {
     #[test]
     fn action_is_steady_after_its_last_bad_second() {
         for seed in 0..60 {
-            let mut random = Random::new(seed);
+            let mut random = Rng::new(seed);
             let (start, length) = (3_000 + random.below(3_000), 500 + random.below(8_000));
             let cause = ["errors", "waits", "misses"][seed as usize % 3];
             let (baseline, costs) = costs(&[start], |due| match (start - 1..start + length).contains(&due) {
@@ -395,7 +395,7 @@ mod tests {
     #[test]
     fn usual_errors_misses_and_latency_are_no_disturbance() {
         for seed in 0..20 {
-            let mut random = Random::new(seed);
+            let mut random = Rng::new(seed);
             let (_, costs) = costs(&[8_000], |_| match random.below(100) {
                 0..3 => (1, failed()),
                 3..30 => (1, Outcome::Absent),

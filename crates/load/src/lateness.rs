@@ -62,14 +62,14 @@ impl Lateness {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::random::Random;
+    use ringway_base::Rng;
 
     const MS: u64 = SECOND / 1_000;
 
     #[test]
     fn pause_and_throttling_are_reported_and_are_no_part_of_the_net_time() {
         for seed in 0..60 {
-            let mut random = Random::new(seed);
+            let mut random = Rng::new(seed);
             // The generator stands still for the last `pause` of each `cycle`.
             let kinds =
                 [(60_000, 150 + random.below(400)), (100, 20 + random.below(70)), (100, random.below(10))];

@@ -160,11 +160,6 @@ impl Options {
     }
 
     /// Number of keys that inserts may add: one and a half times the expected number of inserts.
-    #[must_use]
-    pub fn insert_room(&self) -> u32 {
-        self.insert_room_for(self.arrivals())
-    }
-
     pub(crate) fn insert_room_for(&self, arrivals: u64) -> u32 {
         if self.mix.inserts == 0.0 {
             return 0;

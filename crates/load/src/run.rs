@@ -30,7 +30,6 @@ use crate::observer::{KeySample, Observations, Observer, Timeline};
 use crate::options::{Options, OptionsError};
 use crate::outcome::{Method, Outcome};
 use crate::progress::{ProgressMeter, RunProgress};
-use crate::random::mix;
 use crate::schedule::Schedule;
 use crate::shell::{CommandResult, Shell};
 use crate::stats::Phase;
@@ -39,6 +38,7 @@ use crate::target::{KEY_PLACEHOLDER, Target};
 use crate::transport::Dialer;
 use crate::value::Values;
 use crate::workload::Workload;
+use ringway_base::mix;
 
 /// Longest time of a command of the setup.
 const SETUP_TIME_MAX: Duration = Duration::from_secs(300);

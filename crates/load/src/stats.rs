@@ -219,7 +219,7 @@ impl Stats {
         let last = header.rsplit(',').next().and_then(|last| last.rsplit(" : ").next()).unwrap_or(header);
         let mut name: String = last.trim().chars().filter(|c| !c.is_control()).collect();
         if let Some((cut, _)) = name.char_indices().nth(SERVER_NAME_CHARS_MAX) {
-            let hash = name.bytes().fold(0, |hash, byte| crate::random::mix(hash ^ u64::from(byte)));
+            let hash = name.bytes().fold(0, |hash, byte| ringway_base::mix(hash ^ u64::from(byte)));
             name.replace_range(cut.., &format!("…{:08x}", hash as u32));
         }
         let count = self.servers.len();

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use crate::keys::Keys;
-use crate::random::Random;
+use ringway_base::Rng;
 
 /// Length of the line with which every value begins: `ringway-load`, run, key and number in hexadecimal, and a newline.
 pub const VALUE_BYTES_MIN: usize = 13 + 17 + 9 + 9;
@@ -30,7 +30,7 @@ impl Values {
         let end = out.len() + self.bytes;
         // Writing to a vector cannot fail.
         let _ = writeln!(out, "ringway-load {:016x} {key:08x} {number:08x}", self.run);
-        let mut random = Random::new(self.run ^ (u64::from(key) << 32 | u64::from(number)));
+        let mut random = Rng::new(self.run ^ (u64::from(key) << 32 | u64::from(number)));
         while out.len() < end {
             out.extend_from_slice(&random.bits().to_le_bytes());
         }

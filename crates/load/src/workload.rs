@@ -1,8 +1,6 @@
 //! The operations of the load: shares, key distributions and the YCSB workloads.
 
-use crate::random::{Random, mix};
-
-pub use crate::former_names::workload::*;
+use ringway_base::{Rng, mix};
 
 /// The longest scan of workload E, as in YCSB's own settings.
 pub const SCAN_LENGTH_MAX: u64 = 100;
@@ -105,7 +103,7 @@ impl Zipf {
     }
 
     /// Draws a rank.
-    pub fn draw(&self, random: &mut Random) -> u64 {
+    pub fn draw(&self, random: &mut Rng) -> u64 {
         let u = random.fraction();
         let uz = u * self.zeta;
         if uz < 1.0 || self.items == 1 {
@@ -145,7 +143,7 @@ pub struct Workload {
     mix: Mix,
     distribution: Distribution,
     zipf: Option<Zipf>,
-    random: Random,
+    random: Rng,
     /// Number of keys that exist from the start.
     keys: u32,
     /// Number of keys that inserts may add.
@@ -171,7 +169,7 @@ impl Workload {
             mix,
             distribution,
             zipf,
-            random: Random::new(seed),
+            random: Rng::new(seed),
             keys,
             insert_capacity,
             inserted: 0,
@@ -260,7 +258,7 @@ mod tests {
     fn zipf_generator_matches_the_zipf_distribution() {
         let (items, draws) = (1_000_u64, 400_000);
         let zipf = Zipf::new(items, THETA);
-        let mut random = Random::new(42);
+        let mut random = Rng::new(42);
         let mut counts = vec![0_u64; items as usize];
         (0..draws).for_each(|_| counts[zipf.draw(&mut random) as usize] += 1);
         let zeta: f64 = (1..=items).map(|rank| (rank as f64).powf(-THETA)).sum();

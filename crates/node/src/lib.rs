@@ -33,7 +33,6 @@ mod answer;
 mod claimed;
 pub mod contract;
 pub mod early_crashes;
-mod former_names;
 mod front;
 pub mod identity;
 mod log_window;
@@ -53,13 +52,6 @@ pub mod store;
 mod value_memory;
 
 pub use early_crashes::EarlyCrashes;
-#[expect(deprecated, reason = "programs written for 0.1.0 use these names")]
-pub use former_names::{
-    owner::Forced,
-    precondition::Unmet,
-    problem::Refusal,
-    store::{Delete, Put},
-};
 pub use identity::{Identity, IdentityError};
 pub use node::{KEY_PATH, Node, NodeError, NodeOptions, NodeParts};
 pub use owner::{

@@ -6,8 +6,6 @@ use http::HeaderMap;
 use http::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
 use thiserror::Error;
 
-pub use crate::former_names::precondition::*;
-
 /// The maximum number of entity tags in one `If-Match` or `If-None-Match`, over all its header lines.
 pub const ETAGS_MAX: usize = 64;
 /// Longest opaque part of an entity tag that is accepted, in bytes.

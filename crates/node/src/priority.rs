@@ -1,6 +1,5 @@
 //! Lower processor priority for background work, so that requests run first.
 
-pub use crate::former_names::priority::*;
 /// The niceness of background threads: 0 is the default, 19 the lowest priority on Linux.
 const NICENESS: i32 = 10;
 

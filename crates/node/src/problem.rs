@@ -9,8 +9,6 @@ use crate::contract::{OUTCOME_BUSY, RINGWAY_OUTCOME};
 use crate::precondition::Etag;
 use crate::store::StoreError;
 
-pub use crate::former_names::problem::*;
-
 /// The methods that a key supports.
 pub const ALLOW: &str = "GET, HEAD, PUT, DELETE";
 

@@ -8,8 +8,6 @@ use thiserror::Error;
 
 use crate::precondition::{Etag, FailedPrecondition, Precondition};
 
-pub use crate::former_names::store::*;
-
 /// Longest `Content-Type` that is stored with a value, in bytes.
 pub const CONTENT_TYPE_BYTES_MAX: usize = 256;
 

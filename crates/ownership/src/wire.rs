@@ -226,12 +226,6 @@ pub fn put_position(out: &mut Vec<u8>, position: Position) {
     put_varint(out, position.seq);
 }
 
-/// Reads a position, and returns the rest of `bytes`.
-pub fn read_position(bytes: &[u8]) -> Result<(Position, &[u8]), WireError> {
-    let mut r = MessageReader::new(bytes);
-    Ok((position(&mut r)?, r.rest))
-}
-
 const KINDS: u8 = 16;
 
 fn kind(message: &Message) -> u8 {

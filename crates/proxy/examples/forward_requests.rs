@@ -310,7 +310,8 @@ fn run(arguments: &ForwardArguments) -> Result<(), Failure> {
     let edge = EdgeOptions { workers: 1, tls, ..EdgeOptions::default() };
     let options = ProxyOptions { edge, routing };
     // Must start before all other threads, because the worker is found by its thread number.
-    let proxy = Proxy::start(options, feed, &Metrics::new("count", vec![ROUTE.to_owned()])?)?;
+    let proxy =
+        Proxy::start(options, feed, &Metrics::new("count", vec![ROUTE.to_owned()])?, Default::default())?;
     std::thread::spawn(move || serve_nodes(listener, case));
     if case.front == CaseProtocol::Http2 {
         return ask_http2(proxy.addr(), arguments);

@@ -1,7 +1,6 @@
 //! Claims that nodes named in a 421, on their way to the control plane.
 
 use ringway_dispatch::ClaimQueue;
-pub use ringway_dispatch::hints::HINTS_MAX;
 
 use crate::claim::Claim;
 

@@ -19,7 +19,6 @@ use crate::percent::{form_decoded, percent_decoded};
 pub use derived::{KeyPattern, KeyPatternError};
 pub(crate) use json::JsonBody;
 pub use json::JsonPointer;
-pub use ringway_http::client::address as client_address;
 pub use sample::{OwnResponse, RoutedSample, SampleClient, SampleVerdict};
 
 /// The parts of a request's head that routing reads.
@@ -32,10 +31,6 @@ pub struct RoutingHead<'r> {
     /// The header section.
     pub headers: &'r HeaderMap,
 }
-
-/// Former name of [`RoutingHead`].
-#[deprecated(since = "0.2.0", note = "use `RoutingHead`")]
-pub type Head<'r> = RoutingHead<'r>;
 
 /// A request's route and the bytes it is routed by.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -54,7 +54,7 @@
 //! let routes = vec![RouteOptions::path("/users/{user}/**", "user")?];
 //! let options =
 //!     ProxyOptions { routing: RoutingOptions { routes, ..RoutingOptions::default() }, ..ProxyOptions::default() };
-//! let proxy = Proxy::start(options, feed, &Metrics::new("1.0", Vec::new())?)?;
+//! let proxy = Proxy::start(options, feed, &Metrics::new("1.0", Vec::new())?, Default::default())?;
 //! println!("http://{}/users/7/cart", proxy.addr());
 //! # drop(changes);
 //! # Ok(())
@@ -154,8 +154,6 @@ pub use headers::{ADDED_BYTES_MAX, check_head};
 pub use hints::ClaimHints;
 pub use key::{JsonPointer, KeyPattern, KeyPatternError};
 pub use matching::{RouteConditions, ValueCondition};
-#[expect(deprecated, reason = "programs written for 0.1.0 use these names")]
-pub use options::Reads;
 pub use options::{
     FailureLimits, HeaderOptions, HoldOptions, KeyPart, KeySource, ProxyOptions, RouteError, RouteMatch,
     RouteOptions, RoutingOptions, UpstreamOptions,
@@ -163,7 +161,7 @@ pub use options::{
 pub use pattern::{Pattern, PatternError};
 pub use policy::RoutePolicy;
 pub use protocol::HttpPool;
-pub use proxy::{LoadAtBackend, Proxy, ProxyReloader, ReloadError, StartError};
+pub use proxy::{LoadAtBackend, Proxy, ProxyAdditions, ProxyReloader, ReloadError, StartError};
 pub use reads::ReadConsistency;
 pub use respond::COMPANION_REFUSAL;
 pub use rewrite::{PassedGuard, PathRewrite};

@@ -26,10 +26,6 @@ use crate::sticky::StickyCookie;
 use crate::table::TableOptions;
 use crate::template::{HostPattern, PathTemplate};
 
-/// Former name of [`ReadConsistency`].
-#[deprecated(since = "0.2.0", note = "use `ReadConsistency`")]
-pub type Reads = ReadConsistency;
-
 /// Maximum number of routes of one proxy. Routes are tried one after the other.
 pub const ROUTES_MAX: usize = 1_024;
 /// Upper limit of [`UpstreamOptions::replay_bytes`].

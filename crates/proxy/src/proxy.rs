@@ -118,6 +118,21 @@ fn metric_name(pool: Option<&str>, backend: &str) -> String {
     pool.map_or_else(|| backend.to_owned(), |pool| format!("{pool}/{backend}"))
 }
 
+/// What a program adds to a [`Proxy`].
+#[derive(Default)]
+pub struct ProxyAdditions {
+    /// Listeners for other protocols. Their requests use the pools of each worker's [`Router::dispatcher`].
+    pub listeners: Vec<Listener<EdgeWorker<Router>>>,
+    /// Builds the [layer](crate::layer) that gets each HTTP request first.
+    pub layer: Option<LayerFactory>,
+}
+
+impl std::fmt::Debug for ProxyAdditions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ProxyAdditions").finish_non_exhaustive()
+    }
+}
+
 /// A running proxy: one listener, one router per worker.
 #[derive(Debug)]
 pub struct Proxy {
@@ -133,40 +148,18 @@ impl Proxy {
     ///
     /// # Errors
     /// [`StartError`].
-    pub fn start(options: ProxyOptions, feed: ClusterFeed, metrics: &Metrics) -> Result<Self, StartError> {
-        Self::start_with(options, feed, metrics, Vec::new())
-    }
-
-    /// Like [`Proxy::start`], with listeners for other protocols. Their requests use the pools of each worker's
-    /// [`Router::dispatcher`].
-    ///
-    /// # Errors
-    /// [`StartError`].
-    pub fn start_with(
+    pub fn start(
         options: ProxyOptions,
         feed: ClusterFeed,
         metrics: &Metrics,
-        others: Vec<Listener<EdgeWorker<Router>>>,
+        additions: ProxyAdditions,
     ) -> Result<Self, StartError> {
-        Self::start_with_layer(options, feed, metrics, others, None)
-    }
-
-    /// Like [`Proxy::start_with`], with a [layer](crate::layer) that gets each HTTP request first.
-    ///
-    /// # Errors
-    /// [`StartError`].
-    pub fn start_with_layer(
-        options: ProxyOptions,
-        feed: ClusterFeed,
-        metrics: &Metrics,
-        others: Vec<Listener<EdgeWorker<Router>>>,
-        layer: Option<LayerFactory>,
-    ) -> Result<Self, StartError> {
+        let ProxyAdditions { listeners, layer } = additions;
         let routers = Routers::new(options.routing, feed)?.with_layer(layer);
         let routers = routers.with_open_requests_max(options.edge.concurrency_max);
         let (worker_metrics, worker_routers) = (metrics.clone(), routers.clone());
         let make = move |worker: WorkerId| worker_routers.make(worker_metrics.worker(worker.0));
-        let edge = Edge::start_with(options.edge, metrics, make, others)?;
+        let edge = Edge::start_with(options.edge, metrics, make, listeners)?;
         show_routes(metrics, &routers);
         Ok(Self { edge, routers, metrics: metrics.clone() })
     }
@@ -183,7 +176,7 @@ impl Proxy {
         self.edge.addrs()
     }
 
-    /// The bound addresses of each listener that [`Proxy::start_with`] got.
+    /// The bound addresses of each of [`ProxyAdditions::listeners`].
     pub fn other_addrs(&self) -> impl Iterator<Item = &[SocketAddr]> {
         self.edge.workers().listeners()[1..].iter().map(|listener| listener.addresses.as_slice())
     }

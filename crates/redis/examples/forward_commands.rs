@@ -82,7 +82,8 @@ fn start_proxy(service: &Service, feed: ClusterFeed) -> Result<Proxy, Failure> {
         WorkerParts { dispatcher: Box::new(move || Rc::new(router.dispatcher())), access_log: None }
     });
     let options = ProxyOptions { edge: EdgeOptions { workers: 1, ..EdgeOptions::default() }, routing };
-    Ok(Proxy::start_with(options, feed, &Metrics::new("count", vec!["/{key}".to_owned()])?, vec![listener])?)
+    let additions = ringway_proxy::ProxyAdditions { listeners: vec![listener], layer: None };
+    Ok(Proxy::start(options, feed, &Metrics::new("count", vec!["/{key}".to_owned()])?, additions)?)
 }
 
 fn start_server(dir: &std::path::Path, number: u32) -> Result<(Process, Backend), Failure> {

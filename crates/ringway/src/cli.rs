@@ -305,9 +305,6 @@ pub(crate) struct DemoArgs {
     /// Write the URLs to this file as JSON once the cluster serves requests.
     #[arg(long, value_name = "PATH")]
     pub ready_file: Option<PathBuf>,
-    /// Has no effect, like `edge.http1` in a file.
-    #[arg(long, hide = true, value_parser = ["own", "hyper"])]
-    pub http1: Option<String>,
 }
 
 /// Subcommands of `demo`.
@@ -703,7 +700,7 @@ pub(crate) struct PlanArgs {
     #[arg(long, value_name = "NODE")]
     pub join: Vec<String>,
     /// A node that leaves. Repeatable.
-    #[arg(long, alias = "leave", value_name = "ID")]
+    #[arg(long, value_name = "ID")]
     pub drain: Vec<String>,
     /// A node's new weight: `ID=N`. Repeatable.
     #[arg(long, value_name = "ID=N")]

@@ -7,8 +7,6 @@ use ringway_topology::{Health, Partition};
 
 use crate::reason::Reason;
 
-pub use crate::former_names::hold::*;
-
 /// First pause of a held request before it is tried again, before jitter.
 pub const BACKOFF_MIN: Duration = Duration::from_millis(2);
 /// Longest pause of a held request before it is tried again, before jitter.

@@ -48,7 +48,6 @@ pub mod budget;
 pub mod bypass;
 pub mod candidates;
 pub mod chooser;
-mod former_names;
 pub mod health;
 pub mod hold;
 pub mod multiplexing;
@@ -67,18 +66,9 @@ pub use budget::{BudgetOptions, RetryBudget};
 pub use bypass::Bypass;
 pub use candidates::candidates;
 pub use chooser::{Affinity, AffinityCause, BackendStates, Chooser, PoolKind};
-#[expect(deprecated, reason = "programs written for 0.1.0 use these names")]
-pub use former_names::{
-    hold::HoldRoom,
-    outlier::Outlier,
-    pick::{Loads, Pick, Question, Tried, Why},
-    verdict::{Outcome, Standing},
-};
 pub use hold::{HoldCapacity, HoldLimits};
 pub use next_step::{Delivery, PoolChange, RetryFacts, StatusRule, Step, next_step};
 pub use outlier::{OutlierDetector, OutlierOptions};
-pub use pick::{
-    Access, HealthView, NodeLoads, PickContext, PickOutcome, PickReason, TriedOwners, pick, pick_stand_in,
-};
+pub use pick::{Access, HealthView, NodeLoads, PickContext, PickOutcome, PickReason, TriedOwners, pick};
 pub use ringway_reason::{self as reason, Reason};
 pub use verdict::{AttemptOutcome, Verdict, VerdictContext, verdict};

@@ -5,8 +5,6 @@ use std::time::Duration;
 
 use crate::pick::DEAD_PERCENT_MAX;
 
-pub use crate::former_names::outlier::*;
-
 /// When a node is ejected (see [`OutlierDetector`]), and for how long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OutlierOptions {

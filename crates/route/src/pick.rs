@@ -2,11 +2,7 @@
 
 use std::time::Duration;
 
-use ringway_topology::{
-    Health, Map, NodeEntry, NodeIndex, Ownership, Partition, Phase, REPLICAS_MAX, ZoneName,
-};
-
-pub use crate::former_names::pick::*;
+use ringway_topology::{Health, Map, NodeEntry, NodeIndex, Ownership, Partition, Phase, ZoneName};
 
 /// Default of [`crate::OutlierOptions::dead_percent_max`].
 pub const DEAD_PERCENT_MAX: u32 = 30;
@@ -250,22 +246,6 @@ pub fn pick(context: &PickContext<'_>, loads: &impl NodeLoads) -> PickOutcome {
         Access::Write | Access::ReadPrimary => pick_in_order(context, loads),
         Access::ReadAny => pick_least_loaded(context, loads),
     }
-}
-
-/// Chooses a server for a partition whose owners are all dead, for ordinary servers: the owner of another partition that
-/// has a live one. The choice stays the same as long as the map does, so that a client stays at one server. The position
-/// is behind those of all owners.
-#[cold]
-#[must_use]
-pub fn pick_stand_in(context: &PickContext<'_>, partition: Partition, loads: &impl NodeLoads) -> PickOutcome {
-    let (is_eligible, is_spared) =
-        (|node| context.is_eligible(node), |node| loads.is_spared(node, context.now));
-    let owner = stand_in(context.map, partition, is_eligible, is_spared);
-    owner.map_or(PickOutcome::NoLiveOwner, |node| PickOutcome::Owner {
-        position: REPLICAS_MAX as u8,
-        node,
-        why: PickReason::StandIn,
-    })
 }
 
 /// The first eligible owner of another partition.

@@ -7,8 +7,6 @@ use ringway_topology::Health;
 use crate::pick::PickOutcome;
 use crate::reason::Reason;
 
-pub use crate::former_names::verdict::*;
-
 /// Largest number of repeats that a request gets because its partition has other owners than the one tried. In
 /// `claimed` ownership it limits the newer claims that are followed in a row, without a hold between them. In `derived`
 /// ownership it limits the repeats after 421 responses.

@@ -9,7 +9,7 @@ use ringway_reason::failure::Failure;
 use ringway_reason::finding::{Clues, Code, Finding, Severity, Subject};
 use serde::{Deserialize, Serialize};
 
-/// A [`Finding`]. Earlier versions send only `fault`, `next` and `node`. `Display` puts the next step after the fault.
+/// A [`Finding`]. `Display` puts the next step after the fault.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FindingView {
@@ -113,14 +113,6 @@ impl FindingView {
         let (one, two) = (Finding::from(self), Finding::from(other));
         (one.code, one.subject, &self.pool) == (two.code, two.subject, &other.pool)
             && (one.code != Code::Other || self.fault == other.fault)
-    }
-
-    /// Completes the findings in a list of an earlier version, which says by its name what they are.
-    pub fn of_list(list: &[Self], code: Code, level: Level) -> impl Iterator<Item = Self> {
-        list.iter().cloned().map(move |view| match view.code.is_empty() {
-            true => Self { code: code.label().to_owned(), level, ..view },
-            false => view,
-        })
     }
 }
 

@@ -35,7 +35,7 @@ pub struct MapView {
     /// Number of partitions without an owner. In `claimed` ownership: without a claim that the responding process
     /// knows.
     pub unowned: u64,
-    /// Number of partitions by service state; `None` from earlier versions.
+    /// Number of partitions by service state.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub service: Option<ServiceView>,
     /// The state of the claims, in `claimed` ownership.
@@ -164,7 +164,7 @@ pub struct HereView {
     /// Why partitions that the node leads do not start to move.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub waiting: Vec<WaitingView>,
-    /// The partitions that the node serves at this moment, as `0-5,9`; `None` from earlier versions.
+    /// The partitions that the node serves at this moment, as `0-5,9`.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub served: Option<String>,
     /// For the partitions that this node leads: the number of copies that lack committed writes, by the node that holds
@@ -178,19 +178,19 @@ pub struct HereView {
     /// Bytes of keys and values that still have to be copied from this node.
     #[serde(default)]
     pub bytes_to_copy: u64,
-    /// `node.replace_after` of this node; `None` from earlier versions.
+    /// `node.replace_after` of this node.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub replace_after_seconds: Option<f64>,
-    /// This node's store id; `None` from earlier versions.
+    /// This node's store id.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub store: Option<String>,
-    /// The time on this node's clock, in milliseconds since 1970; `None` from earlier versions.
+    /// The time on this node's clock, in milliseconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub at_ms: Option<u64>,
-    /// How long the node waits for CPU time; `None` from earlier versions, and if the kernel does not report it.
+    /// How long the node waits for CPU time; `None` if the kernel does not report it.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub cpu_wait: Option<CpuWaitView>,
-    /// The node's disk space; `None` from earlier versions.
+    /// The node's disk space.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub disk: Option<DiskView>,
 }
@@ -527,17 +527,9 @@ pub struct MembersView {
     /// Whether this process ignores health and tries every owner, because too many nodes look dead.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub health_ignored: bool,
-    /// One sentence for each live member that this process can reach only in part: the problem, and what to do about
-    /// it.
-    #[serde(skip_serializing_if = "Vec::is_empty", default)]
-    pub broken_paths: Vec<String>,
-    /// What this process alone can find; `None` from earlier versions, which have only `broken_paths`, `warnings` and
-    /// `backends.answers`.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub findings: Option<Vec<FindingView>>,
-    /// The warnings among `findings`.
-    #[serde(skip_serializing_if = "Vec::is_empty", default)]
-    pub warnings: Vec<FindingView>,
+    /// What this process alone can find.
+    #[serde(default)]
+    pub findings: Vec<FindingView>,
     /// The list of backends; `None` in a gossip group.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub backends: Option<BackendsView>,
@@ -590,9 +582,6 @@ pub struct BackendsView {
     /// The stores, if the companions run with `--store`.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub stores: Option<StoresView>,
-    /// The problems in the responses that clients get, and those that the protocol finds.
-    #[serde(skip_serializing_if = "Vec::is_empty", default)]
-    pub answers: Vec<FindingView>,
     /// The protocol of the servers. `None` stands for HTTP with failover.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub protocol: Option<ProtocolView>,

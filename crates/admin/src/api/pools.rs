@@ -1,7 +1,6 @@
 //! The JSON types of pools and tables.
 
 use ringway_proxy::KeySource;
-use ringway_reason::finding::Code;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -23,9 +22,9 @@ pub struct PoolsView {
     /// The start of the responding process, as in `/v1/overview`.
     #[serde(default)]
     pub life: u64,
-    /// The findings of the process, of its pools and of its tables, problems first; `None` from earlier versions.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub findings: Option<Vec<FindingView>>,
+    /// The findings of the process, of its pools and of its tables, problems first.
+    #[serde(default)]
+    pub findings: Vec<FindingView>,
     /// The findings, grouped by cause.
     #[serde(default)]
     pub causes: Vec<CauseView>,
@@ -40,13 +39,6 @@ pub struct PoolsView {
     pub routes: Vec<RouteView>,
     /// The pools, by name.
     pub pools: Vec<PoolView>,
-    /// Requests and connections that fail before a pool gets them. If not all servers are in pools,
-    /// `/v1/members` has these, and the warnings.
-    #[serde(skip_serializing_if = "Vec::is_empty", default)]
-    pub failures: Vec<FindingView>,
-    /// What needs attention in the process itself.
-    #[serde(skip_serializing_if = "Vec::is_empty", default)]
-    pub warnings: Vec<FindingView>,
     /// The tables that say in which pool a key lives, by name.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub tables: Vec<TableView>,
@@ -242,15 +234,9 @@ pub struct PoolView {
     /// The servers, ascending by id. Empty while the pool is asleep.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<OverviewNode>,
-    /// What is wrong with the servers.
-    #[serde(skip_serializing_if = "Vec::is_empty", default)]
-    pub problems: Vec<FindingView>,
-    /// Requests that fail.
-    #[serde(skip_serializing_if = "Vec::is_empty", default)]
-    pub failures: Vec<FindingView>,
-    /// What needs attention before clients notice it.
-    #[serde(skip_serializing_if = "Vec::is_empty", default)]
-    pub warnings: Vec<FindingView>,
+    /// The findings of the pool, problems first. The JSON has them in [`PoolsView::findings`].
+    #[serde(skip)]
+    pub findings: Vec<FindingView>,
 }
 
 /// An entry of `/v1/explain/all`: where a key goes on one route, or in a pool with a listener of its own.
@@ -264,27 +250,6 @@ pub struct PoolExplanationView {
     pub pool: Option<String>,
     /// The server of the key.
     pub explanation: Explanation,
-}
-
-impl PoolsView {
-    /// The findings of the process, of its pools and of its tables, also from an earlier version.
-    pub fn all_findings(&self) -> Vec<FindingView> {
-        if let Some(findings) = &self.findings {
-            return findings.clone();
-        }
-        let failures = |list| FindingView::of_list(list, Code::RequestsFail, Level::Problem);
-        let others = |list, level| FindingView::of_list(list, Code::Other, level);
-        let mut all: Vec<_> =
-            failures(&self.failures).chain(others(&self.warnings, Level::Warning)).collect();
-        for pool in &self.pools {
-            let own = others(&pool.problems, Level::Problem).chain(failures(&pool.failures));
-            all.extend(
-                own.chain(others(&pool.warnings, Level::Warning)).map(|view| view.in_pool(&pool.name)),
-            );
-        }
-        all.extend(self.tables.iter().flat_map(crate::diagnosis::of_table).map(|finding| (&finding).into()));
-        all
-    }
 }
 
 /// How a route that has a key reads it.

@@ -50,7 +50,7 @@ impl Cluster {
 
     fn causes(&self) -> Vec<CauseView> {
         let views = |findings: &[Finding]| findings.iter().map(FindingView::from).collect::<Vec<_>>();
-        let members = MembersView { findings: Some(views(&self.of_proxy)), ..members() };
+        let members = MembersView { findings: views(&self.of_proxy), ..members() };
         let Self { map, reports, unserved, .. } = self;
         let lagging = self.is_web_ui.then_some(&[][..]);
         let nodes = Some(NodeFacts { reports, fetched_by: "p1", unserved, lagging });

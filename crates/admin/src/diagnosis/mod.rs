@@ -33,8 +33,7 @@ use ringway_reason::finding::{Code, Finding};
 
 pub use self::causes::causes;
 pub use self::process::OwnFacts;
-pub(crate) use self::process::of_table;
-use crate::api::{FindingView, Level, MapView, MembersView, NodeView};
+use crate::api::{Level, MapView, MembersView, NodeView};
 use crate::reports::NodeReports;
 
 /// What is known about a storage cluster, a list of backends or a pool at one moment.
@@ -78,7 +77,7 @@ pub fn diagnose(facts: Facts<'_>) -> Diagnosis {
     let Facts { members, map, own, nodes } = facts;
     let own = match own {
         Some(own) => process::findings(own, members, map),
-        None => reported_findings(members),
+        None => members.findings.iter().map(Finding::from).collect(),
     };
     let mut findings = cluster::service_findings(members, map);
     if members.protocol().supervises_backends() && own.iter().any(|finding| !finding.is_warning()) {
@@ -104,26 +103,6 @@ pub fn diagnose(facts: Facts<'_>) -> Diagnosis {
         cpu_shortage::explain(&mut findings, nodes, map);
     }
     Diagnosis { findings, own }
-}
-
-/// The findings that a process has sent.
-fn reported_findings(members: &MembersView) -> Vec<Finding> {
-    let of_earlier_version = || {
-        let paths = members.broken_paths.iter().map(|path| FindingView {
-            fault: path.clone(),
-            level: Level::Problem,
-            ..FindingView::default()
-        });
-        let failures = members
-            .backends
-            .iter()
-            .flat_map(|backends| FindingView::of_list(&backends.answers, Code::RequestsFail, Level::Problem));
-        paths
-            .chain(failures)
-            .chain(FindingView::of_list(&members.warnings, Code::Other, Level::Warning))
-            .collect()
-    };
-    members.findings.clone().unwrap_or_else(of_earlier_version).iter().map(Finding::from).collect()
 }
 
 /// The state of a node in one word, and how much attention it needs. `is_failing`: no attempt of the last seconds got a

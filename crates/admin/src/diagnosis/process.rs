@@ -143,7 +143,7 @@ fn unchecked_servers(members: &MembersView, map: &MapView) -> Option<Finding> {
 }
 
 /// The findings about a table.
-pub(crate) fn of_table(table: &TableView) -> Vec<Finding> {
+fn of_table(table: &TableView) -> Vec<Finding> {
     let TableView { name, seconds, problem, missing_pool, holds, rows_on_hold, first_on_hold, .. } = table;
     let warning = |code, fault: &str, remedy: &str| {
         Finding::warning(code, Subject::Table(name.clone()), format!("table {name}: {fault}"), remedy)

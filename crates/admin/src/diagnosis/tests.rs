@@ -63,9 +63,7 @@ pub(super) fn members() -> MembersView {
         digest,
         members: Vec::new(),
         health_ignored: false,
-        broken_paths: Vec::new(),
-        findings: None,
-        warnings: Vec::new(),
+        findings: Vec::new(),
         backends: None,
         zone_traffic: None,
     }

@@ -25,12 +25,8 @@ pub(crate) fn members(state: &AdminState) -> MembersView {
     with_own_findings(members, &diagnosis.own, &process_findings(state))
 }
 
-fn with_own_findings(mut members: MembersView, own: &[Finding], of_process: &[Finding]) -> MembersView {
-    members.warnings = views(own.iter().filter(|finding| finding.is_warning()));
-    if let Some(backends) = &mut members.backends {
-        backends.answers = views(own.iter().filter(|finding| !finding.is_warning()));
-    }
-    MembersView { findings: Some(views(own.iter().chain(of_process))), ..members }
+fn with_own_findings(members: MembersView, own: &[Finding], of_process: &[Finding]) -> MembersView {
+    MembersView { findings: views(own.iter().chain(of_process)), ..members }
 }
 
 /// The response of `/v1/overview`.
@@ -98,8 +94,6 @@ pub(crate) fn pools(state: &AdminState) -> PoolsView {
     let (diagnosis, pools) = (assess(state).diagnosis, sources.pools.iter().flat_map(|pools| pools.views()));
     let pools: Vec<PoolView> = pools.collect();
     let mut findings = views(&diagnosis.own);
-    let is_own = |finding: &&FindingView| sources.has_pools_only && finding.table.is_none();
-    let (failures, warnings) = findings.iter().filter(is_own).cloned().partition(FindingView::is_problem);
     // Within a level, the pool that fails most requests comes first.
     let mut ranked: Vec<_> = pools.iter().collect();
     ranked.sort_by_key(|pool| std::cmp::Reverse(pool.minute.failed()));
@@ -133,13 +127,11 @@ pub(crate) fn pools(state: &AdminState) -> PoolsView {
         at_ms: wall_generation(),
         life: state.overview.life,
         causes: causes(&findings),
-        findings: Some(findings),
+        findings,
         minute: past.whole_requests.minute(),
         history: past.whole_traffic.view(),
         routes: routes.collect(),
         pools,
-        failures,
-        warnings,
         tables,
         old_processes: (sources.old_processes)(),
     }
@@ -149,10 +141,6 @@ pub(crate) fn pools(state: &AdminState) -> PoolsView {
 pub(crate) fn pool(state: &AdminState, name: String) -> PoolView {
     let assessment = assess(state);
     let (nodes, diagnosis) = (nodes(state, &assessment), assessment.diagnosis);
-    let (warnings, problems): (Vec<_>, Vec<_>) =
-        diagnosis.findings.iter().partition(|finding| finding.is_warning());
-    let (failures, problems): (Vec<_>, Vec<_>) =
-        problems.into_iter().partition(|finding| finding.code.is_of_past_requests());
     let down = nodes.iter().filter(|node| !matches!(node.node.health.as_str(), "alive" | "unknown"));
     let past = state.overview.past();
     PoolView {
@@ -165,16 +153,13 @@ pub(crate) fn pool(state: &AdminState, name: String) -> PoolView {
         zone_traffic: assessment.members.zone_traffic,
         minute: past.requests.minute(),
         nodes,
-        problems: views(problems),
-        failures: views(failures),
-        warnings: views(warnings),
+        findings: views(&diagnosis.findings),
         ..past.traffic.rates()
     }
 }
 
 fn pool_findings(pool: &PoolView) -> Vec<FindingView> {
-    let all = pool.problems.iter().chain(&pool.failures).chain(&pool.warnings);
-    all.map(|finding| finding.clone().in_pool(&pool.name)).collect()
+    pool.findings.iter().map(|finding| finding.clone().in_pool(&pool.name)).collect()
 }
 
 fn views<'f>(findings: impl IntoIterator<Item = &'f Finding>) -> Vec<FindingView> {

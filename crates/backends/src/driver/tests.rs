@@ -27,7 +27,7 @@ async fn backend_that_fails_its_health_check_is_marked_dead_but_keeps_its_partit
     let alive = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addresses =
         [alive.local_addr().unwrap(), ([127, 0, 0, 1], ringway_testkit::ports::free_port()).into()];
-    let backends = Backends::start(options(&addresses));
+    let backends = Backends::start("backends".to_owned(), options(&addresses), ListContext::default());
     let mut readiness = backends.readiness();
     readiness.wait_for(Readiness::is_ready).await.unwrap();
     let map = backends.snapshot().load();
@@ -67,7 +67,7 @@ async fn frozen_backend_that_looks_full_gets_the_time_of_a_request_only_once() {
         request_timeout,
     };
     options.connector = CheckConnector::plain().knowing_loads(move |_, _| Some(load));
-    let backends = Backends::start(options);
+    let backends = Backends::start("backends".to_owned(), options, ListContext::default());
     let mut views = backends.views();
     let checks = async {
         let mut connections = Vec::new();
@@ -92,7 +92,7 @@ async fn readiness_check_fails_and_names_the_backend_host_that_cannot_be_resolve
     let source = Source::List(vec![ListedBackend::new("web-1".parse().unwrap(), host)]);
     let mut options = options(&[]);
     options.backends.source = source;
-    let backends = Backends::start(options);
+    let backends = Backends::start("backends".to_owned(), options, ListContext::default());
     let mut readiness = backends.readiness();
     let state =
         readiness.wait_for(|told| told.to_string().contains("nowhere.invalid")).await.unwrap().clone();
@@ -106,7 +106,7 @@ async fn backend_list_reload_keeps_the_health_of_backends_that_stay_in_the_list(
     let closed = TcpSocket::new_v4().unwrap();
     closed.bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
     let addresses = [alive.local_addr().unwrap(), closed.local_addr().unwrap()];
-    let backends = Backends::start(options(&addresses));
+    let backends = Backends::start("backends".to_owned(), options(&addresses), ListContext::default());
     let snapshot = backends.snapshot();
     let health =
         || snapshot.load().nodes().iter().map(|node| (node.id.to_string(), node.health)).collect::<Vec<_>>();
@@ -147,7 +147,8 @@ async fn unusable_entry_is_in_the_view_and_does_not_reach_the_filter() {
     options.backends.health = None;
     let (sender, mut channels) = mpsc::unbounded_channel();
     let filter: ListFilter = Arc::new(move |listed, placed| _ = sender.send((listed, placed)));
-    let backends = Backends::start_filtered("pools.cache".to_owned(), options, Some(filter));
+    let context = ListContext { filter: Some(filter), ..ListContext::default() };
+    let backends = Backends::start("pools.cache".to_owned(), options, context);
     let (mut listed, _placed) = channels.recv().await.unwrap();
     let Some(Observation::Backends(list)) = listed.recv().await else { panic!("a list was awaited") };
     assert_eq!(list.iter().map(|backend| backend.id.as_str()).collect::<Vec<_>>(), ["web-1", "web-3"]);
@@ -170,7 +171,7 @@ async fn commit_is_refused_while_the_next_process_would_not_know_it() {
     let path = dir.path().join("state.json");
     let state = StateFile::open(path.clone()).unwrap();
     let context = ListContext { state: state.clone(), ..ListContext::default() };
-    let backends = Backends::start_with("backends".to_owned(), store(1), context);
+    let backends = Backends::start("backends".to_owned(), store(1), context);
     backends.readiness().wait_for(Readiness::is_ready).await.unwrap();
     let list = backends.reloader();
     list.reload(store(2).backends).await.unwrap();
@@ -209,7 +210,7 @@ async fn unknown_backends_are_a_new_pool_only_in_a_written_list_after_a_cold_sta
         let (sender, mut channels) = mpsc::unbounded_channel();
         let filter: ListFilter = Arc::new(move |listed, placed| _ = sender.send((listed, placed)));
         let context = ListContext { filter: Some(filter), state: state.clone(), ..ListContext::default() };
-        let backends = Backends::start_with("backends".to_owned(), options, context);
+        let backends = Backends::start("backends".to_owned(), options, context);
         let (_listed, placed) = channels.recv().await.unwrap();
         placed.send(Observation::Backends(vec![backend])).await.unwrap();
         backends.readiness().wait_for(Readiness::is_ready).await.unwrap();

@@ -3,7 +3,7 @@
 use std::fs;
 use std::sync::Arc;
 
-use ringway_backends::{DnsOptions, DnsRecords, FileOptions, ListedBackend, Observation, Source};
+use ringway_backends::{DnsOptions, DnsRecords, FileEntry, FileOptions, ListedBackend, Observation, Source};
 use tempfile::TempDir;
 
 use crate::support::{Reports, Server, free_port, resolver};
@@ -104,7 +104,7 @@ async fn backend_keeps_its_last_address_if_its_host_name_disappears() {
         vec![backend("a", "web-1.test:80"), backend("b", "web-2.test:81"), backend("c", "127.0.0.1:82")];
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), "any text").unwrap();
-    let parse = Arc::new(move |_: &str| Ok(list.clone()));
+    let parse = Arc::new(move |_: &str| Ok(list.iter().cloned().map(FileEntry::Valid).collect()));
     let options = FileOptions { path: file.path().to_owned(), parse, resolver: resolver(zone.port) };
     let mut reports = Reports::of(|to| Source::File(options).run(to));
     reports.list("a 127.0.0.31:80, b 127.0.0.31:81, c 127.0.0.1:82").await;

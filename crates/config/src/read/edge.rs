@@ -48,7 +48,6 @@ pub(super) fn rows() -> Row<EdgeOptions> {
                   retry. HTTP/2 clients reset the stream instead.")
             .because("backends can stop work for clients that are gone; clients that only close their sending side get \
                       no response"),
-        R::custom("http1", http1),
         R::time("header_timeout", |o| &mut o.header_timeout, MS..=HOUR)
             .doc("Longest time to receive the head of a request.")
             .because("a client that sends its head more slowly is cut off, so that slow ones cannot use up the \
@@ -167,18 +166,6 @@ fn proxy_protocol(field: &Field<'_>, edge: &mut EdgeOptions) {
         if let Some(range) = item.parsed("an address range like `10.0.0.0/8`", because) {
             edge.proxy_protocol.push(range);
         }
-    }
-}
-
-/// Accepts a setting of earlier versions.
-fn http1(section: &Section<'_>, _: &mut EdgeOptions) {
-    let because = "there is only one implementation of HTTP/1.1 to choose";
-    if section.choice("http1", &[("own", ()), ("hyper", ())], because).is_some() {
-        section
-            .warn("http1", "has no effect")
-            .accepted("a file without this setting")
-            .because(because)
-            .remedy("take the line out");
     }
 }
 

@@ -17,7 +17,7 @@ const KEYS: [&str; 3] = ["seeds", "keyring_file", "pool"];
 pub(super) fn source(field: &Field<'_>) -> Option<Source> {
     let because = "the list has the backends whose companions name this pool";
     let pool = field.section(&KEYS)?.parsed("pool", "the `--pool` of `ringway announce`", because);
-    Some(Source::Gossip(GossipOptions { pool }))
+    Some(Source::Gossip(GossipOptions { pool, may_use_drained: false }))
 }
 
 pub(super) fn warn_of_hold_removed(list: &Section<'_>) {
@@ -111,7 +111,6 @@ pub fn listen_ip(seeds: &[String]) -> IpAddr {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::{Config, load_str};
 
     #[test]
@@ -124,7 +123,7 @@ mod tests {
             let Config::Proxy(config) = load_str("f.yaml", &text).unwrap().config else {
                 panic!("the file is a proxy's")
             };
-            matches!(config.pools["a"].backends.source, Source::GossipWithFallback(_))
+            config.pools["a"].backends.source.gossip().unwrap().may_use_drained
         };
         assert_eq!(
             ["failover: true", "", "redis: { listen: '127.0.0.1:2' }"].map(falls_back),

@@ -47,7 +47,7 @@ pub(super) fn read(
         let mut pool = pool(&entry.value, &general, network)?;
         // Status pages show it.
         pool.cluster.name = name.clone();
-        if let Source::Gossip(options) | Source::GossipWithFallback(options) = &mut pool.backends.source {
+        if let Source::Gossip(options) = &mut pool.backends.source {
             options.pool.get_or_insert_with(|| name.clone());
         }
         Some((name.to_string(), pool))

@@ -6,8 +6,8 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use ringway_backends::{
-    ConsulOptions, DnsOptions, DnsRecords, Endpoint, Ensemble, EtcdOptions, FileEntry, ListedBackend,
-    ResolverOptions, Source, TolerantFileOptions, ZooKeeperOptions, zookeeper::check_path,
+    ConsulOptions, DnsOptions, DnsRecords, Endpoint, Ensemble, EtcdOptions, FileEntry, FileOptions,
+    ListedBackend, ResolverOptions, Source, ZooKeeperOptions, zookeeper::check_path,
 };
 use ringway_control::backends::BACKENDS_MAX;
 use saphyr_parser::{Event, Marker, Parser};
@@ -31,7 +31,7 @@ pub(super) const SOURCE_BECAUSE: &str = "the list of backends is read from there
 pub(super) fn file(field: &Field<'_>) -> Option<Source> {
     let path = field.path()?;
     let parse = Arc::new(parse_entries);
-    let options = TolerantFileOptions { path: path.into(), parse, resolver: ResolverOptions::default() };
+    let options = FileOptions { path: path.into(), parse, resolver: ResolverOptions::default() };
     let shown_path = echo(&path.to_string_lossy());
     // Only warnings, because another program may write the file later.
     match options.read() {
@@ -58,7 +58,7 @@ pub(super) fn file(field: &Field<'_>) -> Option<Source> {
             }
         }
     }
-    Some(Source::TolerantFile(options))
+    Some(Source::File(options))
 }
 
 /// Whether the file is a list of servers and not a configuration, whose `routes` or `node` is never a single value.

@@ -271,7 +271,7 @@ mod tests {
     fn list_indexes_and_user_chosen_names_become_wildcards_in_schema_paths() {
         assert_eq!(general("routes[12].key[3].path"), "routes[].key[].path");
         assert_eq!(general(&format!("backends.list.{ANY_NAME}.weight")), "backends.list.*.weight");
-        assert_eq!(general("edge.http1"), "edge.http1");
+        assert_eq!(general("edge.http2"), "edge.http2");
     }
 
     #[test]

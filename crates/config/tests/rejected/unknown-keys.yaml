@@ -4,5 +4,5 @@ routes: [ { match: { path: "/kv/{key}" }, key: { path: key } } ]
 upstreams: { retries: 1 }
 upstream: { conect_timeout: 1s, compression: true, idle-timeout: 1s }
 hold: { tiem: 1s }
-edge: { worker: 2, http1: Hyper }
+edge: { worker: 2 }
 colour: blue

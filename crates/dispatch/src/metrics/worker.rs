@@ -347,14 +347,6 @@ impl WorkerMetrics {
         &self.cells.no_route
     }
 
-    /// The label of a route whose name was passed to [`super::Metrics::new`]; [`RouteLabel::NONE`] for other names.
-    #[deprecated(since = "0.2.0", note = "use the position in the list of names")]
-    #[must_use]
-    pub fn route(&self, name: &str) -> RouteLabel {
-        let position = self.cells.labelled_routes.iter().position(|(label, _)| label == name);
-        position.and_then(|position| u16::try_from(position).ok()).map_or(RouteLabel::NONE, RouteLabel)
-    }
-
     /// Counts a forwarded request for the key with this hash.
     #[inline]
     pub fn routed(&self, hash: u64) {

@@ -7,7 +7,6 @@
 
 mod admission;
 mod connection;
-mod former_names;
 mod gate;
 mod health;
 mod http1;
@@ -41,7 +40,6 @@ use gate::gate;
 pub use crate::body::idle::BodyIdle;
 pub use crate::http1::unparsed_head::InspectedHeaders;
 pub use crate::tls::{CertificateFiles, TlsOptions};
-pub use former_names::*;
 pub use health::ReadinessCheck;
 #[doc(hidden)]
 pub use memory::{serve_in_memory, serve_worker_in_memory};
@@ -50,7 +48,7 @@ pub use options::{
 };
 pub use ringway_net::edge::{
     Accepted, BindError, CpuUse, DrainOutcome, Listener, ListenerOptions, Protocol, WorkerFailure, WorkerId,
-    check_address, check_addresses, handover, panic_text, silent_grace,
+    check_addresses, handover, panic_text, silent_grace,
 };
 
 /// The request handler. Each worker makes one in its own thread, so a service need be neither `Send` nor `Sync`.

@@ -8,7 +8,6 @@ use ipnet::IpNet;
 use ringway_net::edge::{ListenerOptions, WorkerOptions};
 use thiserror::Error;
 
-use super::former_names;
 use super::health::ReadinessCheck;
 use crate::http1::head::FIELDS_MAX;
 use crate::tls::{ClientAuthOptions, TlsOptions};
@@ -24,7 +23,6 @@ pub const STREAMS_MAX_CEILING: u32 = 65_536;
 
 /// One listener: where it listens, how many workers share it, and its limits.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[allow(deprecated, reason = "the derived code names the type of a former field")]
 pub struct EdgeOptions {
     /// The listener's purpose, as errors and logs name it. Default: `data`.
     pub purpose: &'static str,
@@ -57,13 +55,10 @@ pub struct EdgeOptions {
     /// listeners of a process agree. Default: none.
     pub readiness: Option<ReadinessCheck>,
     /// Whether an HTTP/1.1 client that closes its sending side counts as gone. If so, its request is dropped, and the
-    /// connection to the node is closed. Default: off, because some clients half-close and still wait for their
+    /// connection to the node is closed. Default: on. Turn it off for clients that half-close and still wait for their
     /// response; the request of such a client is dropped only when the client has left. Its write gets 503 if it has
     /// had to wait, as in a hold or for a retry. HTTP/2 clients reset a stream instead.
     pub abort_on_close: bool,
-    /// Has no effect.
-    #[deprecated(since = "0.2.0", note = "there is one implementation of HTTP/1.1: leave the field out")]
-    pub http1: former_names::Http1Path,
     /// Longest time from accept to the first byte and, with HTTP/1.1, from a request's first byte to the end of its
     /// head. A slower client is cut off. Default: 10 s (nginx 60 s; Envoy none).
     pub header_timeout: Duration,
@@ -103,7 +98,6 @@ pub struct EdgeOptions {
 }
 
 impl Default for EdgeOptions {
-    #[expect(deprecated, reason = "a former field needs a value, too")]
     fn default() -> Self {
         Self {
             purpose: "data",
@@ -118,7 +112,6 @@ impl Default for EdgeOptions {
             health_path: None,
             readiness: None,
             abort_on_close: true,
-            http1: former_names::Http1Path::default(),
             header_timeout: Duration::from_secs(10),
             idle_timeout: Duration::from_secs(75),
             body_idle_timeout: Self::BODY_IDLE_TIMEOUT_DEFAULT,

@@ -38,7 +38,7 @@ impl TestCluster {
         let routing = RoutingOptions { routes: vec![RouteOptions::store()], ..RoutingOptions::default() };
         let edge = EdgeOptions { workers: 1, ..EdgeOptions::default() };
         let metrics = Metrics::new("test", vec!["/kv/{key}".to_owned()]).unwrap();
-        let proxy = Proxy::start(ProxyOptions { edge, routing }, feed, &metrics).unwrap();
+        let proxy = Proxy::start(ProxyOptions { edge, routing }, feed, &metrics, Default::default()).unwrap();
         Self { nodes, proxy, _changed: changed }
     }
 

@@ -23,8 +23,6 @@ pub(crate) use any_reads::Session;
 pub(crate) use recorder::{ReadResponse, Recorder};
 pub use ringway_linearizability::{Action, Content, Op, UNANSWERED, ViolationKind};
 
-pub use crate::former_names::audit::*;
-
 /// Maximum number of violations that are described. All violations are counted.
 pub const VIOLATIONS_KEPT: usize = 100;
 /// Maximum number of operations of a window that are shown with a violation.

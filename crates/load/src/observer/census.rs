@@ -11,10 +11,10 @@ use serde_json::json;
 use super::admin::AdminConnection;
 use crate::keys::Keys;
 use crate::moves::KeyMoves;
-use crate::random::mix;
 use crate::request::encode;
 use crate::target::{KEY_PLACEHOLDER, Target, Template};
 use crate::workload::Mix;
+use ringway_base::mix;
 
 /// Maximum number of keys that are asked about. A share of this many keys is exact to 1.6 points in 19 of 20 cases.
 const KEYS_MAX: u32 = 4_096;

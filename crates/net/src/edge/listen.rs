@@ -90,14 +90,6 @@ fn has_ipv4_twin(addr: SocketAddr, addresses: &[SocketAddr]) -> bool {
         && addresses.iter().any(|other| other.is_ipv4() && other.port() == addr.port())
 }
 
-/// Checks that a listener could start on `addr` at this moment.
-///
-/// # Errors
-/// As the start of the listener.
-pub fn check_address(addr: SocketAddr, purpose: &'static str) -> Result<(), BindError> {
-    check_addresses(&[addr], purpose)
-}
-
 /// Checks that a listener could start on all of these addresses at this moment.
 ///
 /// # Errors
@@ -179,9 +171,9 @@ mod tests {
             error.to_string(),
             format!("cannot listen on {addr} for the admin listener: another process listens there")
         );
-        check_address(addr, "data").unwrap_err();
+        check_addresses(&[addr], "data").unwrap_err();
         drop(first);
-        check_address(addr, "data").unwrap();
+        check_addresses(&[addr], "data").unwrap();
         bind(&[addr], 2, "admin", None).unwrap();
     }
 

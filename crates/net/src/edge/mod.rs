@@ -44,7 +44,7 @@ use worker::{ConnectionGuard, OpenListener, WorkerCommand, WorkerContext, Worker
 pub use connection::{Accepted, Connection};
 pub use cpu_use::CpuUse;
 pub use drain::{DrainSignal, DrainWatch, SILENT_GRACE, silent_grace};
-pub use listen::{BindError, check_address, check_addresses};
+pub use listen::{BindError, check_addresses};
 pub use proxy_protocol::{is_proxy_header, is_trusted};
 pub use stream::{ClientStream, Transport};
 pub use worker::{panic_text, runtime};

@@ -79,8 +79,6 @@ pub(crate) use handle::OwnerUnavailable;
 pub use handle::{MemberBridge, OwnerHandle, PartitionReport};
 pub use stats::{Gauges, OwnerStats};
 
-pub use crate::former_names::owner::*;
-
 /// The maximum number of events that a slow subscriber may be behind before it misses some.
 pub const EVENTS_BEHIND_MAX: usize = 1_024;
 /// The `purpose` of both threads of claimed ownership in a [`WorkerFailure`].

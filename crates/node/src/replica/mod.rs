@@ -10,7 +10,6 @@
 //! the entries up to that position alone. So replicas agree without comparing their state, and a node that has
 //! installed a copy of another replica's state can apply the entries that follow.
 
-pub use crate::former_names::replica::*;
 mod codec;
 mod frame;
 mod op;

@@ -155,7 +155,7 @@ impl ClientInfo {
     }
 }
 
-/// Builds the layer of each worker, for [`Proxy::start_with_layer`](crate::Proxy::start_with_layer).
+/// Builds the layer of each worker, for [`ProxyAdditions`](crate::ProxyAdditions).
 #[derive(Clone)]
 pub struct LayerFactory(Arc<dyn Fn(Next) -> Rc<dyn AnyService> + Send + Sync>);
 

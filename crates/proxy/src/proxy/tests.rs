@@ -123,7 +123,7 @@ fn proxy_by(feed: ClusterFeed, change: impl FnOnce(&mut ProxyOptions)) -> (Proxy
     let mut options = ProxyOptions { edge, routing };
     change(&mut options);
     let metrics = Metrics::new("test", vec!["/kv/{key}".to_owned()]).unwrap();
-    (Proxy::start(options, feed, &metrics).unwrap(), metrics)
+    (Proxy::start(options, feed, &metrics, Default::default()).unwrap(), metrics)
 }
 
 /// Reads a head and not a byte more.

@@ -96,13 +96,12 @@ pub(crate) async fn commit(args: &CommitArgs) -> Result<ExitCode, Failure> {
         return commit_plan(&mut admin, &args.digest, body, args.wait, args.admin.json).await;
     }
     let hold_max_ms = args.hold_max.map(|time| time.as_millis() as u64);
-    let mut body = serde_json::json!({ "hold_max_ms": hold_max_ms, "allow_eviction": args.allow_eviction });
-    // A proxy of commit 1261036a refuses these fields.
-    for (field, is_set) in [("allow_scripts", args.allow_scripts), ("delete_hidden", args.delete_hidden)] {
-        if is_set {
-            body[field] = true.into();
-        }
-    }
+    let body = serde_json::json!({
+        "hold_max_ms": hold_max_ms,
+        "allow_eviction": args.allow_eviction,
+        "allow_scripts": args.allow_scripts,
+        "delete_hidden": args.delete_hidden,
+    });
     let view: CommitView =
         admin.change(&format!("/v1/plans/{}/move", args.digest), body.to_string(), TIMEOUT).await?;
     if args.wait {
@@ -304,7 +303,7 @@ mod tests {
     #[test]
     fn invalid_plan_arguments_are_refused_with_their_cause() {
         for (words, problem) in [
-            (&["--nodes", "2", "--leave", "n3"][..], "no such node"),
+            (&["--nodes", "2", "--drain", "n3"][..], "no such node"),
             (&["--nodes", "2", "--drain", "n3"], "no such node"),
             (&["--nodes", "2", "--join", "n2"], "has a node of that id"),
             (&["--nodes", "2", "--join", "n3,rack=r"], "write ID"),
@@ -312,15 +311,15 @@ mod tests {
             (&["--nodes", "2", "--weight", "n1=0"], "takes 1 to 1000"),
             (&["--nodes", "2", "--weight", "n9=2"], "no such node"),
             (&["--nodes", "2", "--zone", "n1=B"], "not a name"),
-            (&["--nodes", "2", "--leave", "n1", "--leave", "n2"], "no node at all"),
-            (&["--nodes", "2", "--partitions", "1000", "--leave", "n1"], "power of two"),
+            (&["--nodes", "2", "--drain", "n1", "--drain", "n2"], "no node at all"),
+            (&["--nodes", "2", "--partitions", "1000", "--drain", "n1"], "power of two"),
             (&["--nodes", "2", "--join", "N3"], "not a name"),
             (&["--nodes", "2", "--placement", "maglev"], "not a placement"),
         ] {
             let error = plan_for(words).unwrap_err();
             assert!(error.contains(problem), "{words:?}: {error}");
         }
-        let plan = plan_for(&["--nodes", "3", "--replicas", "3", "--leave", "n1"]).unwrap();
+        let plan = plan_for(&["--nodes", "3", "--replicas", "3", "--drain", "n1"]).unwrap();
         assert!(plan.notes[0].contains("2 nodes cannot hold 3 replicas"));
     }
 }

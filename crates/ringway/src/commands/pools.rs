@@ -4,7 +4,7 @@ use ringway_admin::api::{FindingView, Level, OverviewNode, PoolView, PoolsView, 
 use ringway_admin::client::{AdminClient, names_pool};
 use ringway_admin::text::{printable, table, with_warming};
 
-/// Asks for the pools. `None` if there are none, the process is of an earlier version, or `--pool` names one.
+/// Asks for the pools. `None` if there are none, or if `--pool` names one.
 pub(super) async fn fetch(admin: &mut AdminClient) -> Option<PoolsView> {
     if names_pool() {
         return None;
@@ -21,7 +21,7 @@ pub(super) fn has_several_only(view: &PoolsView) -> bool {
 pub(super) fn state(pool: &PoolView) -> &'static str {
     match pool {
         PoolView { idle: true, .. } => "idle",
-        PoolView { problems, failures, .. } if !(problems.is_empty() && failures.is_empty()) => "not ok",
+        PoolView { level: Level::Problem, .. } => "not ok",
         PoolView { level: Level::Warning, .. } => "warning",
         _ => "ok",
     }

@@ -193,7 +193,7 @@ fn output(status: &Status, json: bool) -> Result<Output, Failure> {
 async fn fetch_status(url: &str, is_waiting: bool) -> Result<Status, Failure> {
     let mut admin = AdminClient::connect(url).await?;
     let mut pools = pools::fetch(&mut admin).await.unwrap_or_default();
-    let mut of_pools = pools.all_findings();
+    let mut of_pools = pools.findings.clone();
     if pools::has_several_only(&pools) {
         return Ok(Status::new(of_pools, None, pools, is_waiting));
     }
@@ -272,7 +272,6 @@ async fn fetch_cluster(admin: &mut AdminClient) -> Result<(Cluster, Vec<FindingV
         let asked_at = wall_generation();
         let map: MapView = admin.get("/v1/map").await?;
         let asked = asked_at..=wall_generation();
-        // Earlier versions do not have this page.
         let hot = admin.get("/v1/hot").await.ok();
         let (mut reports, mut unserved) = (NodeReports::default(), Vec::new());
         let has_storage_nodes = members.backends.is_none();
@@ -555,14 +554,16 @@ mod tests {
     }
 
     #[test]
-    fn waiting_tolerates_only_failed_requests_also_of_an_earlier_version() {
-        let finding = |fault: &str| serde_json::json!([{ "fault": fault, "next": "mend it" }]);
-        let view = serde_json::json!({
-            "only": true, "failures": finding("requests are refused"), "warnings": finding("a reload was refused"),
-            "pools": [{ "name": "web", "problems": finding("web-2 is down"), "failures": finding("requests fail") }],
-        });
-        let view: PoolsView = serde_json::from_value(view).unwrap();
-        let status = |is_waiting| Status::new(view.all_findings(), None, view.clone(), is_waiting);
+    fn waiting_tolerates_only_failed_requests() {
+        let findings = [
+            Finding::problem(Code::Refusals, Subject::Pool, "requests are refused", "mend it"),
+            Finding::problem(Code::RequestsFail, Subject::Pool, "requests fail", "mend it"),
+            Finding::problem(Code::BackendDown, Subject::Pool, "web-2 is down", "mend it"),
+            Finding::warning(Code::ReloadRefused, Subject::Process, "a reload was refused", "mend it"),
+        ];
+        let findings: Vec<_> =
+            findings.iter().map(|finding| FindingView::from(finding).in_pool("web")).collect();
+        let status = |is_waiting| Status::new(findings.clone(), None, PoolsView::default(), is_waiting);
         assert_eq!((status(false).problems.len(), status(false).warnings.len()), (3, 1));
         assert_eq!(status(true).problems, ["pool web: web-2 is down; mend it"]);
     }

@@ -55,9 +55,6 @@ struct ReadyNode {
 /// The directory belongs to another demo, a port is in use, or a part of the demo fails.
 pub(crate) async fn run(args: DemoArgs) -> Result<ExitCode, Failure> {
     let mut signals = StopSignals::install()?;
-    if args.http1.is_some() {
-        tracing::warn!("`--http1` has no effect");
-    }
     let ready_file = args.ready_file.as_deref().map(ReadyFile::claim).transpose()?;
     let directory = DemoDirectory::open(args.dir.as_deref(), args.nodes)?;
     // Users who set a log filter want to see the log on the terminal.

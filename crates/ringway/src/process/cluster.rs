@@ -89,10 +89,7 @@ impl FollowedCluster {
         let (admin, version) = (Some(admin), VERSION.to_owned());
         let options = BackendsOptions { settings, id, admin, version, backends, connector, seed };
         let context = ListContext { group: group.map(Member::views), state, ..ListContext::default() };
-        Ok(Self::Listed(
-            Backends::start_with("backends".to_owned(), options, context),
-            group.map(Member::handle),
-        ))
+        Ok(Self::Listed(Backends::start("backends".to_owned(), options, context), group.map(Member::handle)))
     }
 
     /// Has no servers besides those in pools.

@@ -454,10 +454,9 @@ impl PoolFollower {
             state: state.clone(),
             has_run_before: self.has_run_before,
             doubted_hosts,
+            own_zone: if self.settings.has_own_zone { zone.clone() } else { None },
         };
-        let own_zone = if self.settings.has_own_zone { zone.clone() } else { None };
-        let backends =
-            span.in_scope(|| Backends::start_in_zone(section(&self.name), options, context, own_zone));
+        let backends = span.in_scope(|| Backends::start(section(&self.name), options, context));
         let sources = ClusterSources::of_backends(&backends, orders, events.of_pool(&self.name));
         let protocol: Arc<dyn PoolProtocol> = match redis {
             Some(service) => Arc::new(service),

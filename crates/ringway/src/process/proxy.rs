@@ -218,7 +218,7 @@ pub(crate) async fn start(
     followed_tables.set(tables);
     let listeners = redis.listeners(&proxy.edge);
     let started = inheritance.map_or(Ok(()), |old| old.baseline.check(&baseline())).and_then(|()| {
-        Proxy::start_with_layer(proxy, cluster.feed(hints), &metrics, listeners, layer)
+        Proxy::start(proxy, cluster.feed(hints), &metrics, ringway_proxy::ProxyAdditions { listeners, layer })
             .context("the data listener")
     });
     let proxy = match started {

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringway_backends::{Backends, BackendsOptions, CheckConnector, ListFilter, Observation};
+use ringway_backends::{Backends, BackendsOptions, CheckConnector, ListContext, ListFilter, Observation};
 use ringway_config::PoolSettings;
 use ringway_proxy::edge::{EdgeOptions, EdgeWorker, Listener, ListenerOptions};
 use ringway_proxy::metrics::{Metrics, RegisterError};
@@ -39,7 +39,8 @@ pub(crate) async fn survey(name: &str, pool: &PoolSettings, stray_keys: &StrayKe
     };
     let (sender, mut channels) = mpsc::unbounded_channel();
     let filter: ListFilter = Arc::new(move |listed, placed| _ = sender.send((listed, placed)));
-    let _backends = Backends::start_filtered(format!("pools.{name}"), options, Some(filter));
+    let context = ListContext { filter: Some(filter), ..ListContext::default() };
+    let _backends = Backends::start(format!("pools.{name}"), options, context);
     // The channels stay open, because the driver logs their end as a failure.
     let mut channels = channels.recv().await?;
     let first_list = timeout(LIST_TIME_MAX, channels.0.recv()).await;

@@ -237,9 +237,9 @@ fn partition_without_live_owner_keeps_the_same_substitute_node() {
         let health = HealthView::judge(&map, 100);
         let context = PickContext { health, ..context(&map, owners.as_slice(), Access::Write) };
         assert_eq!(pick(&context, &loads), PickOutcome::NoLiveOwner);
-        let stand_in = pick_stand_in(&context, partition, &loads);
-        assert_eq!(stand_in, pick_stand_in(&context, partition, &loads));
-        *stand_ins.entry(chosen_node(stand_in)).or_default() += 1;
+        let choose = || stand_in(&map, partition, |node| context.is_eligible(node), |_| false).unwrap();
+        assert_eq!(choose(), choose());
+        *stand_ins.entry(choose().0).or_default() += 1;
     }
     assert!(stand_ins.keys().eq(&[2, 3]) && stand_ins.values().all(|count| *count > 6), "{stand_ins:?}");
 }

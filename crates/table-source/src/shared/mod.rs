@@ -236,16 +236,8 @@ impl SharedTable {
     /// order that has succeeded succeeds, too.
     ///
     /// # Errors
-    /// The row has no such hold, or the source does not answer.
-    pub async fn end_hold(&self, row: String, name: String, is_switch: bool) -> Result<Move, MoveRefusal> {
-        self.end_hold_to(row, name, is_switch, None).await
-    }
-
-    /// [`Self::end_hold`] for a caller that expects a switch to the pool `to`.
-    ///
-    /// # Errors
-    /// Also if the switch would lead to another pool.
-    pub async fn end_hold_to(
+    /// The row has no such hold, the source does not answer, or the switch would lead to another pool than `to`.
+    pub async fn end_hold(
         &self,
         row: String,
         name: String,

@@ -23,7 +23,16 @@ pub(super) fn proxy_with_layer<F: Future<Output = Result<Response<Body>, BoxErro
     let routing = RoutingOptions { routes, ..RoutingOptions::default() };
     let options = ProxyOptions { edge: EdgeOptions { workers: 1, ..EdgeOptions::default() }, routing };
     let metrics = Metrics::new("test", Vec::new()).unwrap();
-    (Proxy::start_with_layer(options, feed, &metrics, Vec::new(), Some(layer)).unwrap(), version)
+    (
+        Proxy::start(
+            options,
+            feed,
+            &metrics,
+            crate::ProxyAdditions { layer: Some(layer), ..Default::default() },
+        )
+        .unwrap(),
+        version,
+    )
 }
 
 #[test]

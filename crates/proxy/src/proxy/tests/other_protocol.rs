@@ -148,7 +148,9 @@ fn custom_protocol_listener_shares_nodes_metrics_and_access_log_with_http() {
     };
     let metrics = Metrics::new("test", vec!["/kv/{key}".to_owned()]).unwrap();
     let (feed, _version) = feed(node);
-    let proxy = Proxy::start_with(options, feed, &metrics, vec![lines]).unwrap();
+    let proxy =
+        Proxy::start(options, feed, &metrics, crate::ProxyAdditions { listeners: vec![lines], layer: None })
+            .unwrap();
 
     let mut response = String::new();
     let mut client = TcpStream::connect(proxy.edge.workers().listeners()[1].addresses[0]).unwrap();

@@ -244,7 +244,8 @@ fn waiting_http2_uploads_do_not_block_their_connection() {
         let cluster = Cluster::at_epoch_1(&[(node.addr, Alive)]);
         let edge = crate::edge::EdgeOptions { workers: 1, ..Default::default() };
         let options = crate::ProxyOptions { edge, routing: little_memory() };
-        let proxy = crate::Proxy::start(options, cluster.feed(), &cluster.metrics).unwrap();
+        let proxy =
+            crate::Proxy::start(options, cluster.feed(), &cluster.metrics, Default::default()).unwrap();
         let socket = tokio::net::TcpStream::connect(proxy.addr()).await.unwrap();
         socket.set_nodelay(true).unwrap();
         let (mut client, connection) = h2::client::handshake(socket).await.unwrap();

@@ -139,13 +139,6 @@ impl Backup {
         }
         match result {
             Ok(()) => drop(self.node_problems.remove(&node)),
-            Err(failure) if failure.is_unknown_page() => {
-                return Err(Failure::refused(format!(
-                    "node {node} runs an earlier version of ringway, which cannot take part in this backup\n  \
-                     next: upgrade all nodes, or save `ringway kv dump --admin URL` of every node; \
-                     `ringway members` shows versions and addresses"
-                )));
-            }
             Err(failure) => {
                 tracing::debug!(node, %failure, "a request of the backup has failed");
                 self.plan.record_failure(&node);

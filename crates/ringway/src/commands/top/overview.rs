@@ -1,15 +1,12 @@
-//! The data of `ringway top`: `/v1/overview`, or for processes of earlier versions the pages that they have.
+//! The data of `ringway top`: `/v1/overview` and `/v1/pools`.
 
 use crate::commands::pools;
 use crate::exit::Failure;
 use ringway_admin::api::{
-    BackendsView, ClusterSettingsView, FindingView, Level, MapView, MembersView, MinuteView, NodeView,
-    PoolsView, ProtocolView, ServiceView,
+    BackendsView, ClusterSettingsView, FindingView, MinuteView, NodeView, PoolsView, ProtocolView,
+    ServiceView,
 };
 use ringway_admin::client::AdminClient;
-use ringway_admin::diagnosis::{Facts, diagnose};
-use ringway_admin::hot::HotView;
-use ringway_reason::finding::Code;
 use serde::Deserialize;
 
 /// What one screen shows.
@@ -51,12 +48,7 @@ impl Overview {
 
     /// All findings, problems first.
     pub(super) fn findings(&self) -> Vec<FindingView> {
-        let failures = self.backends.as_ref().map_or(&[][..], |backends| &backends.answers);
-        let problems = self.problems.iter().flat_map(|problem| {
-            let code = if failures.contains(problem) { Code::RequestsFail } else { Code::Other };
-            FindingView::of_list(std::slice::from_ref(problem), code, Level::Problem)
-        });
-        problems.chain(FindingView::of_list(&self.warnings, Code::Other, Level::Warning)).collect()
+        self.problems.iter().chain(&self.warnings).cloned().collect()
     }
 }
 
@@ -122,61 +114,15 @@ impl From<&ringway_admin::api::HistoryView> for HistoryView {
 /// Asks a process for its overview.
 ///
 /// # Errors
-/// The admin listener does not answer, or has none of the pages.
+/// The admin listener does not answer.
 pub(super) async fn fetch(url: &str) -> Result<Snapshot, Failure> {
     let mut admin = AdminClient::connect(url).await?;
     let pools = pools::fetch(&mut admin).await.unwrap_or_default();
     if pools::has_several_only(&pools) {
         return Ok(Snapshot { overview: None, pools });
     }
-    let overview = match admin.get("/v1/overview").await {
-        Err(failure) if !failure.is_unreachable() => fetch_pages(&mut admin).await,
-        overview => overview,
-    };
-    Ok(Snapshot { overview: Some(overview?), pools: if pools.only { PoolsView::default() } else { pools } })
-}
-
-/// Puts the overview together from pages that all versions have. These pages do not contain the rates of each node.
-async fn fetch_pages(admin: &mut AdminClient) -> Result<Overview, Failure> {
-    let members: MembersView = admin.get("/v1/members").await?;
-    let map: MapView = admin.get("/v1/map").await?;
-    let hot: Option<HotView> = admin.get("/v1/hot").await.ok();
-    Ok(assemble(&members, map, hot.map(|hot| hot.requests_per_second)))
-}
-
-fn assemble(members: &MembersView, map: MapView, per_second: Option<f64>) -> Overview {
-    let row = |node| NodeRow {
-        node,
-        failing: false,
-        per_second: None,
-        p90_ms: None,
-        failed: None,
-        minute: None,
-        connections: None,
-    };
-    let findings = diagnose(Facts { members, map: &map, own: None, nodes: None }).findings;
-    let (problems, warnings) = findings.iter().map(FindingView::from).partition(FindingView::is_problem);
-    Overview {
-        asked: members.asked.clone(),
-        pool: None,
-        problems,
-        warnings,
-        cluster: map.cluster,
-        service: map.service,
-        nodes: map.nodes.into_iter().map(row).collect(),
-        backends: members.backends.clone(),
-        moves: map.claims.map(|claims| MovesView {
-            to_move: claims.to_move,
-            under_way: None,
-            per_second: 0.0,
-            paused_by: claims.paused_by.filter(|_| claims.paused),
-        }),
-        history: HistoryView {
-            step_ms: 1_000.0,
-            rows: per_second.map(|rate| vec![Some(rate)]).into_iter().collect(),
-            ..HistoryView::default()
-        },
-    }
+    let overview = admin.get("/v1/overview").await?;
+    Ok(Snapshot { overview: Some(overview), pools: if pools.only { PoolsView::default() } else { pools } })
 }
 
 #[cfg(test)]
@@ -199,7 +145,7 @@ pub(super) mod tests {
                 "placement": "balanced", "ownership": "claimed",
             },
             "owners": "a-1",
-            "problems": [{ "fault": "n3 is dead and owns 4096 partitions", "next": "start it again", "node": "n3" }],
+            "problems": [{ "fault": "n3 is dead and owns 4096 partitions", "next": "start it again", "node": "n3", "level": "problem" }],
             "service": {
                 "served": 4096, "no_majority": 0, "majority_lost": 0, "no_live_owner": 0, "unowned": 0,
                 "short_of_copies": 4096,
@@ -213,8 +159,8 @@ pub(super) mod tests {
 
     /// [`example`] as backends, of which `n1` fails requests.
     pub(in super::super) fn example_of_backends() -> Overview {
-        let failure = serde_json::json!({ "fault": "n1 answers with errors", "node": "n1" });
-        let backends = serde_json::json!({ "source": "backends.list", "missing": [], "failing": {}, "answers": [failure] });
+        let failure = serde_json::json!({ "fault": "n1 answers with errors", "node": "n1", "code": "requests_fail", "level": "problem" });
+        let backends = serde_json::json!({ "source": "backends.list", "missing": [], "failing": {} });
         let mut overview = Overview { backends: serde_json::from_value(backends).unwrap(), ..example() };
         overview.problems.push(serde_json::from_value(failure).unwrap());
         overview

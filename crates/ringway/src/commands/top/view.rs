@@ -27,7 +27,7 @@ pub(super) struct View {
 impl View {
     /// `has_bars`: whether the terminal shows the characters of the history.
     pub(super) fn new(Snapshot { overview, pools }: &Snapshot, columns: usize, has_bars: bool) -> Self {
-        let findings = overview.as_ref().map_or_else(|| pools.all_findings(), Overview::findings);
+        let findings = overview.as_ref().map_or_else(|| pools.findings.clone(), Overview::findings);
         let of_all = (!pools.pools.is_empty()).then(|| HistoryView::from(&pools.history));
         let history =
             of_all.as_ref().or(overview.as_ref().map(|it| &it.history)).cloned().unwrap_or_default();

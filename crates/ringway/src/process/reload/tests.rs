@@ -181,7 +181,7 @@ impl ReloadFixture {
             connector: CheckConnector::plain(),
             seed: 7,
         };
-        let cluster = Backends::start(options);
+        let cluster = Backends::start("backends".to_owned(), options, Default::default());
         cluster.readiness().wait_for(Readiness::is_ready).await.unwrap();
         let metrics = Metrics::new("1", Vec::new()).unwrap();
         let feed = ClusterFeed {
@@ -190,7 +190,7 @@ impl ReloadFixture {
             ready: Arc::new(|| true),
             hints: ClaimHints::default(),
         };
-        let proxy = Proxy::start(proxy, feed, &metrics).unwrap();
+        let proxy = Proxy::start(proxy, feed, &metrics, Default::default()).unwrap();
         let pools = Arc::new(Pools::new(PoolContext {
             zone: None,
             group: None,
