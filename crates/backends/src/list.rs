@@ -6,6 +6,7 @@ use std::net::{Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
 use ringway_control::backends::Backend;
+use ringway_control::backends::SourceFacts;
 use ringway_control::backends::names::node_id;
 use ringway_member::lookup::refuse_octal;
 use ringway_topology::{NodeId, Weight, ZoneName};
@@ -27,6 +28,8 @@ pub struct ListedBackend {
     pub drain: bool,
     /// Labels, such as the ring name.
     pub metadata: BTreeMap<String, String>,
+    /// What the source knows about the backend.
+    pub facts: SourceFacts,
 }
 
 impl ListedBackend {
@@ -41,6 +44,7 @@ impl ListedBackend {
             zone: None,
             drain: false,
             metadata: BTreeMap::new(),
+            facts: SourceFacts::default(),
         }
     }
 
@@ -65,13 +69,14 @@ impl ListedBackend {
             zone: self.zone.clone(),
             drain: self.drain,
             metadata: self.metadata.clone(),
+            facts: self.facts.clone(),
         }
     }
 }
 
 impl From<Backend> for ListedBackend {
-    fn from(Backend { id, address, host, weight, zone, drain, metadata }: Backend) -> Self {
-        Self { id, address: BackendAddress::Ip(address), host, weight, zone, drain, metadata }
+    fn from(Backend { id, address, host, weight, zone, drain, metadata, facts }: Backend) -> Self {
+        Self { id, address: BackendAddress::Ip(address), host, weight, zone, drain, metadata, facts }
     }
 }
 

@@ -139,6 +139,7 @@ impl AnnouncedServer {
             zone: server.zone.clone(),
             drain: self.phase() != OrderPhase::Active,
             metadata: BTreeMap::new(),
+            facts: Default::default(),
         };
         let backend = if self.store.is_some() { backend.forwarding() } else { backend };
         let backend = if self.multiplexes { backend.multiplexing() } else { backend };

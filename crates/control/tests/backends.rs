@@ -58,6 +58,7 @@ fn backend(n: u8) -> Backend {
         zone: None,
         drain: false,
         metadata: BTreeMap::new(),
+        facts: Default::default(),
     }
 }
 

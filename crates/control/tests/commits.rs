@@ -106,6 +106,7 @@ fn backend(number: u8) -> Backend {
         zone: None,
         drain: false,
         metadata: BTreeMap::new(),
+        facts: Default::default(),
     }
 }
 

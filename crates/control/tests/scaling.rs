@@ -303,6 +303,7 @@ impl Pool {
             zone: Some(format!("z{}", u64::from(pod) % self.zones).parse().unwrap()),
             drain: false,
             metadata: BTreeMap::new(),
+            facts: Default::default(),
         };
         self.pods.insert(pod, backend);
         self.ready.extend(is_ready.then_some(pod));

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use ringway_control::backends::{Backend, PARTITIONS_LABEL};
+use ringway_control::backends::Backend;
 use ringway_reason::finding::{Code, Finding, Subject};
 use ringway_resp::cluster::{ClusterNode, NodeList};
 use ringway_resp::keys::SLOTS;
@@ -289,6 +289,7 @@ impl Cluster {
                 zone: None,
                 drain: false,
                 metadata: BTreeMap::new(),
+                facts: Default::default(),
             };
             servers.push(server.with_partitions(&primary.slots));
         }
@@ -355,7 +356,9 @@ pub(super) fn has_moving_slot(watcher: &Watcher) -> bool {
 
 /// See [`ServerFacts::slots_digest`](crate::ServerFacts::slots_digest).
 pub(super) fn slots_digest(server: &Backend) -> u64 {
-    server.metadata.get(PARTITIONS_LABEL).map_or(0, |slots| xxh3_64(slots.as_bytes()))
+    let Some(slots) = server.partitions() else { return 0 };
+    let bounds = slots.iter().flat_map(|range| [*range.start(), *range.end()]);
+    xxh3_64(&Vec::from_iter(bounds.flat_map(u32::to_le_bytes)))
 }
 
 /// Whether a reply to `INFO` is that of Valkey 8 or later, whose replication carries `CLUSTER SETSLOT`.

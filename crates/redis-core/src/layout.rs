@@ -146,6 +146,7 @@ impl Layout {
                     .iter()
                     .map(|name| (RING_NAME_LABEL.to_owned(), name.clone()))
                     .collect(),
+                facts: Default::default(),
             })
         };
         self.servers.iter().filter_map(member).collect()

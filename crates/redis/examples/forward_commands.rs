@@ -95,7 +95,19 @@ fn start_server(dir: &std::path::Path, number: u32) -> Result<(Process, Backend)
     let mut server = Process::start(command, dir, &name);
     server.wait_until("the server listens", |_| TcpStream::connect(address).ok());
     let (id, metadata) = (name.parse()?, Default::default());
-    Ok((server, Backend { id, address, host: None, weight: Weight::ONE, zone: None, drain: false, metadata }))
+    Ok((
+        server,
+        Backend {
+            id,
+            address,
+            host: None,
+            weight: Weight::ONE,
+            zone: None,
+            drain: false,
+            metadata,
+            facts: Default::default(),
+        },
+    ))
 }
 
 /// Lets the service place the keys, and returns the map.

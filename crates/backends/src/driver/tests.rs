@@ -206,6 +206,7 @@ async fn unknown_backends_are_a_new_pool_only_in_a_written_list_after_a_cold_sta
             zone: None,
             drain: false,
             metadata: BTreeMap::new(),
+            facts: Default::default(),
         };
         let (sender, mut channels) = mpsc::unbounded_channel();
         let filter: ListFilter = Arc::new(move |listed, placed| _ = sender.send((listed, placed)));

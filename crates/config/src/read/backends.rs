@@ -465,6 +465,7 @@ pub(super) fn backend(entry: &NamedEntry<'_>) -> Option<ListedBackend> {
         zone,
         drain,
         metadata: labels.chain(ring_name).collect(),
+        facts: Default::default(),
     })
 }
 

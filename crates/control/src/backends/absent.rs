@@ -7,11 +7,6 @@ use ringway_topology::{NodeId, Weight};
 
 use super::Backend;
 
-/// The label in [`Backend::metadata`] that stores [`Backend::is_absent`].
-const ABSENT_LABEL: &str = "ringway absent";
-/// The label in [`Backend::metadata`] that stores [`Backend::is_unusable`].
-const UNUSABLE_LABEL: &str = "ringway unusable";
-
 impl Backend {
     /// The address of a backend that has never had one.
     pub const NO_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
@@ -19,7 +14,7 @@ impl Backend {
     /// The same backend, [stopped](Self::stopped), and with an address that is unknown or may belong to another server.
     #[must_use]
     pub fn absent(mut self, reason: &str) -> Self {
-        self.metadata.insert(ABSENT_LABEL.to_owned(), String::new());
+        self.facts.is_absent = true;
         self.stopped(reason)
     }
 
@@ -27,7 +22,7 @@ impl Backend {
     #[must_use]
     pub fn unusable(id: NodeId, problem: &str) -> Self {
         let mut backend = Self::named(id).absent(&format!("its entry cannot be used: {problem}"));
-        backend.metadata.insert(UNUSABLE_LABEL.to_owned(), String::new());
+        backend.facts.is_unusable = true;
         backend
     }
 
@@ -41,14 +36,15 @@ impl Backend {
             zone: None,
             drain: false,
             metadata,
+            facts: Default::default(),
         }
     }
 
     pub(super) fn is_absent(&self) -> bool {
-        self.metadata.contains_key(ABSENT_LABEL)
+        self.facts.is_absent
     }
 
     pub(super) fn is_unusable(&self) -> bool {
-        self.metadata.contains_key(UNUSABLE_LABEL)
+        self.facts.is_unusable
     }
 }

@@ -11,22 +11,19 @@ use super::Backend;
 use super::reuse::{KEEPING_BACKENDS_MIN, KEPT_CHECK_TIMEOUT, RENEWAL_PERIOD};
 use super::view::LastCheck;
 
-/// The label in [`Backend::metadata`] that stores [`Backend::stop_reason`].
-pub const STOPPED_LABEL: &str = "ringway stopped";
-
 impl Backend {
     /// The same backend, of which its source knows that it does not run. It keeps its keys, and gets neither requests nor
     /// health checks.
     #[must_use]
     pub fn stopped(mut self, reason: &str) -> Self {
-        self.metadata.insert(STOPPED_LABEL.to_owned(), reason.to_owned());
+        self.facts.stop_reason = Some(reason.to_owned());
         self
     }
 
     /// Why the backend does not run, if its source says so.
     #[must_use]
     pub fn stop_reason(&self) -> Option<&str> {
-        self.metadata.get(STOPPED_LABEL).map(String::as_str)
+        self.facts.stop_reason.as_deref()
     }
 }
 

@@ -120,8 +120,18 @@ pub fn resolve_conflicts(
 /// session ends. The choice depends only on the entries, so that all proxies agree.
 fn distinct_servers(ring: Option<ProxyRing>, mut listed: Vec<Backend>) -> Vec<Backend> {
     listed.sort_by_cached_key(|backend| {
-        let Backend { id, address, host, weight, zone, drain, metadata } = backend.clone();
-        (id, address, check_ring_name(ring, backend).is_err(), drain, weight.get(), zone, host, metadata)
+        let Backend { id, address, host, weight, zone, drain, metadata, facts } = backend.clone();
+        (
+            id,
+            address,
+            check_ring_name(ring, backend).is_err(),
+            drain,
+            weight.get(),
+            zone,
+            host,
+            metadata,
+            facts,
+        )
     });
     listed.dedup_by(|later, first| later.id == first.id && later.address == first.address);
     listed
@@ -196,6 +206,7 @@ mod tests {
             zone: None,
             drain: text.ends_with('-'),
             metadata: parts.get(2).map(|name| (RING_NAME_LABEL.into(), (*name).into())).into_iter().collect(),
+            facts: Default::default(),
         }
     }
 

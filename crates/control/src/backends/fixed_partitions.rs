@@ -8,28 +8,18 @@ use ringway_topology::{ClusterSettings, NodeIndex};
 use super::Backend;
 use super::list::BackendEntry;
 
-/// The label in [`Backend::metadata`] that stores [`Backend::partitions`], as in `0-99 200`.
-pub const PARTITIONS_LABEL: &str = "ringway partitions";
-
-// The ranges are not a field, because programs build a `Backend` by literal.
 impl Backend {
     /// The same backend as the owner of exactly these partitions. If all listed backends have partitions, no placement runs.
     #[must_use]
     pub fn with_partitions(mut self, ranges: &[RangeInclusive<u32>]) -> Self {
-        let ranges: Vec<String> =
-            ranges.iter().map(|range| format!("{}-{}", range.start(), range.end())).collect();
-        self.metadata.insert(PARTITIONS_LABEL.to_owned(), ranges.join(" "));
+        self.facts.partitions = Some(ranges.iter().map(|range| (*range.start(), *range.end())).collect());
         self
     }
 
     /// The partitions that the backend brings with it. `None`: the placement decides.
     #[must_use]
     pub fn partitions(&self) -> Option<Vec<RangeInclusive<u32>>> {
-        let parse = |range: &str| {
-            let (first, last) = range.split_once('-').unwrap_or((range, range));
-            Some(first.parse().ok()?..=last.parse().ok()?)
-        };
-        self.metadata.get(PARTITIONS_LABEL)?.split_whitespace().map(parse).collect()
+        Some(self.facts.partitions.as_ref()?.iter().map(|(first, last)| *first..=*last).collect())
     }
 }
 

@@ -157,7 +157,9 @@ impl BackendList {
         for backend in list {
             let entry = previous.remove(&backend.id);
             events.extend(change_event(entry.as_ref(), &backend));
-            has_moved_partitions |= entry.is_some_and(|entry| entry.backend.metadata != backend.metadata);
+            has_moved_partitions |= entry.is_some_and(|entry| {
+                entry.backend.metadata != backend.metadata || entry.backend.facts != backend.facts
+            });
             self.entries.insert(backend.id.clone(), BackendEntry { backend, missing_since: None });
         }
         let addresses: BTreeSet<SocketAddr> =

@@ -45,10 +45,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use ringway_topology::{Health, NodeEntry, NodeId, Phase, StoreId, Weight, ZoneName};
 
-pub use checks::{CheckOrder, CheckRules, STOPPED_LABEL};
+pub use checks::{CheckOrder, CheckRules};
 pub use commits::{CommittedList, MISSING_FROM_LIST, OwnerChanges, PendingChange};
 pub use conflicts::{UnusableEntry, UsableList, resolve_conflicts};
-pub use fixed_partitions::PARTITIONS_LABEL;
 pub use layout::{Layout, Share};
 pub use list::{BACKENDS_MAX, HOLD_REMOVED_DEFAULT, ListProblem};
 pub use patience::{BackendLoad, CheckPatience};
@@ -76,31 +75,47 @@ pub struct Backend {
     pub zone: Option<ZoneName>,
     /// Whether the backend is drained: it gives its keys to the others and stays in the list.
     pub drain: bool,
-    /// Labels for people. [`RING_NAME_LABEL`], [`PARTITIONS_LABEL`] and [`STOPPED_LABEL`] have a meaning.
+    /// Labels for people. Only [`RING_NAME_LABEL`] has a meaning.
     pub metadata: BTreeMap<String, String>,
+    /// What the source knows about the backend.
+    pub facts: SourceFacts,
 }
 
-/// The label in [`Backend::metadata`] that stores [`Backend::is_forwarding`].
-const FORWARDING_LABEL: &str = "ringway forwarding";
-/// The label that stores [`NodeEntry::multiplexes`].
-const MULTIPLEXING_LABEL: &str = "ringway multiplexing";
+/// What a source knows about a backend beyond its entry. No entry of a list can set these facts.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SourceFacts {
+    /// See [`Backend::stopped`].
+    stop_reason: Option<String>,
+    /// See [`Backend::absent`].
+    is_absent: bool,
+    /// See [`Backend::unusable`].
+    is_unusable: bool,
+    /// See [`Backend::ephemeral`].
+    is_ephemeral: bool,
+    /// The backend is the companion of a store.
+    is_forwarding: bool,
+    /// See [`NodeEntry::multiplexes`].
+    multiplexes: bool,
+    /// The first and the last partition of each range of [`Backend::with_partitions`].
+    partitions: Option<Vec<(u32, u32)>>,
+}
 
 impl Backend {
     /// The same backend, as the companion of a store. It forwards each request to the owner of its key, so no map of such
     /// backends can lose a write.
     pub(crate) fn forwarding(mut self) -> Self {
-        self.metadata.insert(FORWARDING_LABEL.to_owned(), String::new());
+        self.facts.is_forwarding = true;
         self
     }
 
     /// The same backend, to which routers may multiplex their requests.
     pub(crate) fn multiplexing(mut self) -> Self {
-        self.metadata.insert(MULTIPLEXING_LABEL.to_owned(), String::new());
+        self.facts.multiplexes = true;
         self
     }
 
     fn is_forwarding(&self) -> bool {
-        self.metadata.contains_key(FORWARDING_LABEL)
+        self.facts.is_forwarding
     }
 
     /// The backend's entry in a map.
@@ -114,7 +129,7 @@ impl Backend {
             peer: None,
             phase: if self.drain { Phase::Leaving } else { Phase::Active },
             health,
-            multiplexes: self.metadata.contains_key(MULTIPLEXING_LABEL),
+            multiplexes: self.facts.multiplexes,
         }
     }
 }

@@ -17,8 +17,6 @@ use ringway_topology::{NodeId, Weight, ZoneName};
 
 use super::{BACKENDS_MAX, Backend, RING_NAME_LABEL};
 
-/// The label in [`Backend::metadata`] that stores [`Backend::is_ephemeral`].
-const EPHEMERAL_LABEL: &str = "ringway ephemeral";
 /// The [`Backend::stop_reason`] of an ephemeral backend that has left its list.
 pub const POD_IS_GONE: &str = "its pod is gone";
 
@@ -26,14 +24,14 @@ impl Backend {
     /// The same backend, whose address may pass to a foreign server as soon as the list lacks the backend.
     #[must_use]
     pub fn ephemeral(mut self) -> Self {
-        self.metadata.insert(EPHEMERAL_LABEL.to_owned(), String::new());
+        self.facts.is_ephemeral = true;
         self
     }
 
     /// Whether the backend is [ephemeral](Self::ephemeral).
     #[must_use]
     pub fn is_ephemeral(&self) -> bool {
-        self.metadata.contains_key(EPHEMERAL_LABEL)
+        self.facts.is_ephemeral
     }
 
     /// Why nothing may connect to the address: the backend is ephemeral and stopped.
@@ -59,7 +57,9 @@ pub fn follow_refused_list(kept: &mut [Backend], refused: &[Backend]) {
         };
         let ring_name = kept.metadata.remove_entry(RING_NAME_LABEL);
         let others = pod.metadata.clone().into_iter().filter(|(label, _)| label != RING_NAME_LABEL);
-        (kept.address, kept.metadata) = (pod.address, others.chain(ring_name).collect());
+        kept.metadata = others.chain(ring_name).collect();
+        kept.address = pod.address;
+        kept.facts = pod.facts.clone();
     }
 }
 
@@ -237,6 +237,7 @@ impl PodList {
             zone: pod.zone.clone(),
             drain: pod.is_terminating && !self.rules.have_data,
             metadata: BTreeMap::new(),
+            facts: Default::default(),
         };
         match (pod.is_serving, pod.is_terminating) {
             (true, _) => backend.ephemeral(),

@@ -182,6 +182,7 @@ impl Machine<'_> {
             zone: None,
             drain: entry.is_drained,
             metadata: BTreeMap::new(),
+            facts: Default::default(),
         };
         match entry.state {
             EntryState::Running => Some(backend),

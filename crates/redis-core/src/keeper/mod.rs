@@ -246,8 +246,16 @@ impl Keeper {
         let mut servers = Vec::new();
         let mut add = |name: &str, address: &SocketAddr, origin| {
             let (address, weight, metadata) = (*address, Weight::ONE, BTreeMap::new());
-            let backend =
-                |id| Backend { id, address, host: None, weight, zone: None, drain: false, metadata };
+            let backend = |id| Backend {
+                id,
+                address,
+                host: None,
+                weight,
+                zone: None,
+                drain: false,
+                metadata,
+                facts: Default::default(),
+            };
             servers.extend(NodeId::new(name).ok().map(|id| (backend(id), origin)));
         };
         if let Some(newest) = self.newest() {

@@ -130,7 +130,16 @@ impl Scheme {
         let backend = |shard: &usize| {
             let (id, address, weight, metadata) =
                 (name(*shard), address(2 * shard), Weight::ONE, BTreeMap::new());
-            Backend { id, address, host: None, weight, zone: None, drain: false, metadata }
+            Backend {
+                id,
+                address,
+                host: None,
+                weight,
+                zone: None,
+                drain: false,
+                metadata,
+                facts: Default::default(),
+            }
         };
         let partition = hasher.partition_of(self.rules().hash(&hasher, database_of(key), key));
         let mut known = KNOWN.lock().expect("no panic");

@@ -234,6 +234,7 @@ impl World {
                 zone: None,
                 drain: false,
                 metadata,
+                facts: Default::default(),
             }
         };
         let list = self.operator.list(proxy).into_iter().map(backend).collect();
