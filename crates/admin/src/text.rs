@@ -115,23 +115,14 @@ pub fn seconds(seconds: f64) -> String {
     }
 }
 
-/// Parses `500ms`, `30s`, `5m` or `1h`. A number without a unit is seconds.
+/// Parses the duration of a flag or a query. It is written as in a file, but a number without a unit is seconds.
 ///
 /// # Errors
 /// The text is no duration. The message shows valid ones.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let seconds = match unit {
-        "ms" => 0.001,
-        "" | "s" => 1.0,
-        "m" => 60.0,
-        "h" => 3_600.0,
-        _ => return Err(format!("`{unit}` is no unit of time; use ms, s, m or h")),
-    };
-    let number: f64 =
-        number.parse().map_err(|_| format!("`{text}` is no time; write it like 500ms, 30s or 5m"))?;
-    Duration::try_from_secs_f64(number * seconds).map_err(|error| error.to_string())
+    let unit = if text.parse::<f64>().is_ok() { "s" } else { "" };
+    ringway_config::parse_duration(&format!("{text}{unit}"))
+        .map_err(|_| format!("`{text}` is no time; write it like 500ms, 30s, 5m or 1h30m"))
 }
 
 /// The text with its control characters escaped, so that text from elsewhere cannot control the terminal.
@@ -246,7 +237,7 @@ mod tests {
         {
             assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
         }
-        for wrong in ["", "s", "5d", "-1s", "1.2.3s", "99999999999999999999h"] {
+        for wrong in ["", "s", "5M", "-1s", "1.2.3s", "99999999999999999999h"] {
             assert!(parse_duration(wrong).is_err(), "{wrong}");
         }
     }

@@ -72,7 +72,7 @@ impl FileOptions {
     /// # Errors
     /// The file cannot be read, or is no list. The message names the cause, but not the path.
     pub fn read(&self) -> Result<Vec<FileEntry>, String> {
-        (self.parse)(&decode_text(read_whole(&self.path, FILE_BYTES_MAX)?)?)
+        (self.parse)(&read_text(&self.path, FILE_BYTES_MAX)?)
     }
 }
 
@@ -141,7 +141,7 @@ async fn read_without_timeout(
     readings: &mpsc::Sender<Reading>,
 ) -> Option<Result<String, String>> {
     let file = path.to_owned();
-    let mut read = tokio::task::spawn_blocking(move || decode_text(read_whole(&file, FILE_BYTES_MAX)?));
+    let mut read = tokio::task::spawn_blocking(move || read_text(&file, FILE_BYTES_MAX));
     loop {
         match timeout(READ_TIMEOUT, &mut read).await {
             Ok(text) => return Some(text.expect("reading a file does not panic")),
@@ -169,16 +169,10 @@ pub(crate) fn read_whole(path: &Path, bytes_max: u64) -> Result<Vec<u8>, String>
     Ok(bytes)
 }
 
-/// The file's text without a byte order mark, which some editors write.
-pub(crate) fn decode_text(bytes: Vec<u8>) -> Result<String, String> {
-    if bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]) {
-        return Err("is UTF-16 text; save it as UTF-8".to_owned());
-    }
-    let not_utf8 = |error: std::string::FromUtf8Error| {
-        format!("is not UTF-8 text (byte {}); save it as UTF-8", error.utf8_error().valid_up_to() + 1)
-    };
-    let text = String::from_utf8(bytes).map_err(not_utf8)?;
-    let text = text.strip_prefix('\u{feff}').map(str::to_owned).unwrap_or(text);
+/// Like [`read_whole`], for a text that is not empty.
+pub(crate) fn read_text(path: &Path, bytes_max: u64) -> Result<String, String> {
+    let bytes = read_whole(path, bytes_max)?;
+    let text = ringway_text::decode_text(&bytes).map_err(|error| format!("cannot be decoded: {error}"))?;
     if text.trim().is_empty() {
         return Err("is empty; a list without backends is not used".to_owned());
     }
@@ -289,8 +283,8 @@ mod tests {
         let cases: [(&[u8], &str); 6] = [
             (b"\n \n", "is empty"),
             (b"a", "a line without an address"),
-            (b"\xff\xfea\0", "UTF-16"),
-            (b"a 1\xe4", "byte 4"),
+            (b"\xff\xfea\0b", "UTF-16"),
+            (b"a 1\xe4", "line 1 is not UTF-8"),
             (&long, "longer than"),
             (b"a x", "port"),
         ];

@@ -49,6 +49,7 @@ pub use settings::{
 };
 pub use table_file::{TABLE_BYTES_MAX, TableFile};
 pub use tree::{DEPTH_MAX, FILE_BYTES_MAX, NODES_MAX};
+pub use units::{UnitError, parse_duration};
 
 use crate::problem::Report;
 
@@ -138,19 +139,13 @@ fn read_text(path: &Path, report: &Report) -> Option<String> {
             "check that it is the right file",
         );
     }
-    match String::from_utf8(bytes) {
+    match ringway_text::decode_text(&bytes) {
         Ok(text) => Some(text),
-        Err(error) => {
-            let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-            let line = valid.iter().filter(|byte| **byte == b'\n').count() + 1;
-            let last_line = valid.rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
-            let column = String::from_utf8_lossy(last_line).chars().count() + 1;
-            report_problem(
-                Mark { line, column },
-                "the file is not UTF-8 from here on".to_owned(),
-                "text in UTF-8",
-                "save it as UTF-8, and check that it is the right file",
-            )
-        }
+        Err(error) => report_problem(
+            Mark { line: error.line, column: error.column },
+            format!("the file is not {} from here on", error.encoding),
+            "text in UTF-8",
+            "save it as UTF-8, and check that it is the right file",
+        ),
     }
 }

@@ -236,7 +236,7 @@ impl<'t> Section<'t> {
             because,
         };
         self.record_value(key, Shape::Duration, &description.default, because);
-        if let Some(value) = self.quantity(key, &description, parse_duration, "s", "ms, s, m or h") {
+        if let Some(value) = self.quantity(key, &description, parse_duration, "s", "ms, s, m, h or d") {
             match range.contains(&value) {
                 true => *target = value,
                 false => self.out_of_range(key, &description),

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use humantime::DurationError;
+
 pub(crate) const MS: Duration = Duration::from_millis(1);
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 pub(crate) const MINUTE: Duration = Duration::from_secs(60);
@@ -34,7 +36,7 @@ const SIZE_UNITS: [(&str, u64); 7] = [
 
 /// Why a text is not a valid duration or size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum UnitError {
+pub enum UnitError {
     /// The unit is missing.
     NoUnit,
     /// The unit does not exist. The value is the unit that was probably meant.
@@ -45,11 +47,23 @@ pub(crate) enum UnitError {
     TooLarge,
 }
 
-/// Parses a duration such as `500ms`, `10s`, `1m`, `2h` or `1.5s`.
-pub(crate) fn parse_duration(text: &str) -> Result<Duration, UnitError> {
-    let (number, unit) = split(text)?;
-    let nanos = scale(number, unit_of(unit, &TIME_UNITS)?)?;
-    u64::try_from(nanos).map(Duration::from_nanos).map_err(|_| UnitError::TooLarge)
+/// Parses a duration such as `500ms`, `1.5s`, `1h30m` or `2d`.
+///
+/// # Errors
+/// The text is no duration, or has no unit.
+pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
+    // The library takes `M` for months.
+    if text.contains('M') {
+        return Err(UnitError::UnknownUnit(Some("m")));
+    }
+    let duration = humantime::parse_duration(&text.replace('_', "")).map_err(|error| match error {
+        DurationError::UnknownUnit { unit, .. } if unit.is_empty() => UnitError::NoUnit,
+        DurationError::UnknownUnit { .. } => UnitError::UnknownUnit(None),
+        DurationError::NumberOverflow => UnitError::TooLarge,
+        _ => UnitError::NoNumber,
+    })?;
+    // Times are added, and sent as 64 bits of nanoseconds.
+    u64::try_from(duration.as_nanos()).map(Duration::from_nanos).map_err(|_| UnitError::TooLarge)
 }
 
 /// Parses a size such as `64KiB`, `16MB` or `100B`.
@@ -84,11 +98,6 @@ fn unit_of(unit: &str, units: &[(&'static str, u128)]) -> Result<u128, UnitError
 /// The unit for a spelling that other programs accept.
 fn synonym(unit: &str) -> Option<&'static str> {
     Some(match unit.to_ascii_lowercase().as_str() {
-        "sec" | "secs" | "second" | "seconds" => "s",
-        "min" | "mins" | "minute" | "minutes" => "m",
-        "hr" | "hour" | "hours" => "h",
-        "msec" | "millis" | "milliseconds" => "ms",
-        "µs" | "usec" | "micros" => "us",
         "k" | "ki" => "KiB",
         "mi" => "MiB",
         "g" | "gi" => "GiB",
@@ -144,11 +153,16 @@ mod tests {
             ("1.5s", Duration::from_millis(1_500)),
             ("0s", Duration::ZERO),
             ("250us", Duration::from_micros(250)),
+            ("0.25ms", Duration::from_micros(250)),
+            ("1_500ms", Duration::from_millis(1_500)),
+            ("10 sec", Duration::from_secs(10)),
+            ("1h30m", Duration::from_secs(5_400)),
+            ("1d", DAY),
         ] {
             assert_eq!(parse_duration(text), Ok(expected), "{text}");
         }
         assert_eq!(parse_duration("10"), Err(UnitError::NoUnit));
-        assert_eq!(parse_duration("10 sec"), Err(UnitError::UnknownUnit(Some("s"))));
+        assert_eq!(parse_duration("1M"), Err(UnitError::UnknownUnit(Some("m"))));
         assert_eq!(parse_duration("10 parsecs"), Err(UnitError::UnknownUnit(None)));
         assert_eq!(parse_duration("s"), Err(UnitError::NoNumber));
         assert_eq!(parse_duration("-1s"), Err(UnitError::NoNumber));

@@ -42,7 +42,7 @@ impl Body {
                 .map_err(|problem| OptionsError(format!("--body @{file}: {problem}")))?,
             None => argument.to_owned(),
         };
-        let text = Template::new(text.trim_start_matches('\u{feff}'));
+        let text = Template::new(&text);
         Ok(Self { method, is_json: is_json(&text.with("1")), text })
     }
 

@@ -6,6 +6,8 @@ use std::fs::File;
 use std::io::{self, IsTerminal, Read};
 use std::path::Path;
 
+use ringway_text::decode_text;
+
 use crate::logged_keys::{KeyLines, has_escape, is_comment, is_heading};
 use crate::options::KEYS_MAX;
 
@@ -86,7 +88,9 @@ impl KeysFile {
     /// # Errors
     /// The file has no key or too many lines, or a line is no key. The text names the line.
     pub fn parse(bytes: Vec<u8>, form: KeyLines) -> Result<Self, String> {
-        Self::parse_text(&decode(bytes)?, form, KEYS_MAX)
+        let text = decode_text(&bytes).map_err(|error| error.to_string())?;
+        drop(bytes);
+        Self::parse_text(&text, form, KEYS_MAX)
     }
 
     /// Each key once, with the number of its lines.
@@ -180,7 +184,7 @@ fn check_key(key: &str) -> Result<(), String> {
 
 /// Reads UTF-8, or UTF-16 with a byte order mark.
 pub(crate) fn read_text(path: &Path, bytes_max: u64) -> Result<String, String> {
-    decode(read_bytes(path, bytes_max)?)
+    decode_text(&read_bytes(path, bytes_max)?).map_err(|error| error.to_string())
 }
 
 fn read_bytes(path: &Path, bytes_max: u64) -> Result<Vec<u8>, String> {
@@ -198,27 +202,6 @@ fn read_bytes(path: &Path, bytes_max: u64) -> Result<Vec<u8>, String> {
         return Err(too_long());
     }
     Ok(bytes)
-}
-
-pub(crate) fn decode(bytes: Vec<u8>) -> Result<String, String> {
-    let unit = match bytes[..] {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => {
-            return String::from_utf8(bytes).map_err(|error| {
-                let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-                format!(
-                    "line {} is not UTF-8; save the file as UTF-8",
-                    valid.split(|it| *it == b'\n').count()
-                )
-            });
-        }
-    };
-    let (units, rest) = bytes.as_chunks();
-    let text = char::decode_utf16(units.iter().copied().map(unit)).collect::<Result<String, _>>();
-    text.ok()
-        .filter(|_| rest.is_empty())
-        .ok_or_else(|| "the file is not valid UTF-16; save it as UTF-8".to_owned())
 }
 
 #[cfg(test)]
@@ -282,7 +265,7 @@ mod tests {
             (b"a\nb\tnorth\n", "line 2 has a tab"),
             (b"a\nb\rc\n", "line 2 has the control character 0x0d"),
             (b"a\n\nm\xfcller\n", "line 3 is not UTF-8"),
-            (b"\xff\xfea\0b", "not valid UTF-16"),
+            (b"\xff\xfea\0b", "line 1 is not UTF-16LE"),
             (&[b'a'; KEY_BYTES_MAX + 1], "line 1 has 1025 bytes"),
         ] {
             let problem = names(bytes).unwrap_err();

@@ -136,6 +136,7 @@ const RULES: &[Rule] = &[
     ),
     shell("ringway-member", &["ringway-codec", "ringway-control", "ringway-gossip", "ringway-topology"]),
     shell("ringway-client", &[]),
+    shell("ringway-text", &[]),
     shell("ringway-stores", &["ringway-client"]),
     // `ringway-backends` uses only the clock of `ringway-member`.
     shell(
@@ -147,6 +148,7 @@ const RULES: &[Rule] = &[
             "ringway-net",
             "ringway-reason",
             "ringway-topology",
+            "ringway-text",
         ],
     ),
     // `ringway-net` knows no protocol either. `sources.rs` checks that it names none.
@@ -206,7 +208,14 @@ const RULES: &[Rule] = &[
     // `ringway-load` uses only the TLS client of `ringway-net`, and the format of times of `ringway-dispatch`.
     shell(
         "ringway-load",
-        &["ringway-base", "ringway-dispatch", "ringway-linearizability", "ringway-net", "ringway-resp"],
+        &[
+            "ringway-base",
+            "ringway-dispatch",
+            "ringway-linearizability",
+            "ringway-net",
+            "ringway-resp",
+            "ringway-text",
+        ],
     ),
     // `ringway-config` uses only the option types of these crates, which it fills in.
     shell(
@@ -222,6 +231,7 @@ const RULES: &[Rule] = &[
             "ringway-table",
             "ringway-table-source",
             "ringway-topology",
+            "ringway-text",
         ],
     ),
     // `ringway-admin` knows no protocol of a pool but HTTP, which its own listener speaks.
@@ -269,6 +279,7 @@ const RULES: &[Rule] = &[
             "ringway-table",
             "ringway-table-source",
             "ringway-topology",
+            "ringway-text",
         ],
     ),
     shell("ringway-testkit", &[]),

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::slices::{Metadata, SERVICE_LABEL, Slice, or_default};
 use crate::endpoint::{ClientTls, Endpoint, Lines, error_body, quoted};
-use crate::file::{decode_text, read_whole};
+use crate::file::read_text;
 use crate::retry::random_up_to;
 
 /// The directory in which a pod has the files of its service account.
@@ -270,12 +270,11 @@ fn endpoint_of_pod() -> Option<Endpoint> {
 /// Reads a file with a token or a name. No error quotes the content.
 async fn read_word(file: PathBuf) -> Result<String, String> {
     let read = move || {
-        let word =
-            read_whole(&file, FILE_BYTES_MAX).and_then(decode_text).and_then(|text| match text.trim() {
-                "" => Err("is empty".to_owned()),
-                word if word.bytes().all(|byte| byte.is_ascii_graphic()) => Ok(word.to_owned()),
-                _ => Err("must hold one word of ASCII characters, and nothing else".to_owned()),
-            });
+        let word = read_text(&file, FILE_BYTES_MAX).and_then(|text| match text.trim() {
+            "" => Err("is empty".to_owned()),
+            word if word.bytes().all(|byte| byte.is_ascii_graphic()) => Ok(word.to_owned()),
+            _ => Err("must hold one word of ASCII characters, and nothing else".to_owned()),
+        });
         let hint = if file.starts_with(ACCOUNT_DIR) {
             "; a pod needs `automountServiceAccountToken: true`"
         } else {

@@ -43,16 +43,16 @@ fn read_start(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The text of a file with secrets, without a byte order mark. Invalid UTF-8 is replaced, so comments may have any
-/// encoding.
+/// The text of a file with secrets. Invalid bytes are replaced, so comments may have any encoding.
 ///
 /// # Errors
-/// The file is UTF-16, which Windows PowerShell writes by default.
+/// The text has a zero byte, which no secret has.
 pub fn decode_secret(bytes: &[u8]) -> Result<String, &'static str> {
-    if let [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [_, 0, _, 0, ..] | [0, _, 0, _, ..] = bytes {
-        return Err("it is UTF-16 text; save it as UTF-8");
+    let text = ringway_text::decode_text(bytes).unwrap_or_else(|error| error.lossy);
+    if text.contains('\0') {
+        return Err("it has zero bytes, like UTF-16 without a byte order mark; save it as UTF-8");
     }
-    Ok(String::from_utf8_lossy(bytes).trim_start_matches('\u{feff}').to_owned())
+    Ok(text)
 }
 
 /// Warns if users other than the owner may read a file with secrets.

@@ -33,7 +33,7 @@ Relative paths are relative to the working directory of the process.
 `${NAME}` in a value is an environment variable, `${NAME:-default}` one with a default. In a YAML list `[…]` or map \
 `{…}` such a value needs quotes. `$${` writes a plain `${`. An unset variable is an error, and so is `~/`: write \
 `\"${HOME}/…\"`.
-Durations are a number and a unit: ms, s, m or h. Sizes: B, KiB, MiB, GiB, KB, MB or GB.
+Durations are a number and a unit: ms, s, m, h or d. Sizes: B, KiB, MiB, GiB, KB, MB or GB.
 Addresses are IP:PORT; port 0 takes any free port, and the log line `ready` says which.";
 
 #[test]

@@ -9,7 +9,7 @@ use super::examples::ANY_NAME;
 use crate::reference::Reference;
 
 /// A duration as a pattern.
-const DURATION_PATTERN: &str = r"^[0-9][0-9_]*(\.[0-9]+)? *(ns|us|ms|s|m|h)$";
+const DURATION_PATTERN: &str = r"^([0-9][0-9_]*(\.[0-9]+)? *(ns|us|ms|s|m|h|d) *)+$";
 /// A size as a pattern.
 const SIZE_PATTERN: &str = r"^[0-9][0-9_]*(\.[0-9]+)? *(B|KiB|MiB|GiB|KB|MB|GB)$";
 

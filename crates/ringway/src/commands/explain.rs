@@ -28,8 +28,6 @@ use crate::exit::Failure;
 const BATCH_KEYS: usize = 2_000;
 /// Largest total size of the encoded keys in one request, in bytes. The admin listener accepts 8 MiB.
 const BATCH_BYTES: usize = 4 << 20;
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
-
 /// Explains one key, every line of a file, or a request.
 ///
 /// # Errors
@@ -110,10 +108,12 @@ fn sample(args: &ExplainArgs, text: &str) -> anyhow::Result<SampleRequest> {
 
 /// A text, or the content of `@FILE`.
 fn body_text(argument: &str) -> anyhow::Result<String> {
-    let bytes =
-        argument.strip_prefix('@').map_or_else(|| Ok(argument.into()), |file| read(Path::new(file)))?;
-    anyhow::ensure!(bytes.len() <= BATCH_BYTES, "the body has more than 4 MiB; shorten its other members");
-    String::from_utf8(bytes).context("the body is not UTF-8")
+    let text = match argument.strip_prefix('@') {
+        Some(file) => read(Path::new(file))?,
+        None => argument.to_owned(),
+    };
+    anyhow::ensure!(text.len() <= BATCH_BYTES, "the body has more than 4 MiB; shorten its other members");
+    Ok(text)
 }
 
 /// A hint for a key that looks like a path, if a request for this path has another key.
@@ -202,12 +202,8 @@ async fn pending_move(admin: &mut AdminClient, partition: u32) -> Option<String>
 async fn explain_file(args: &ExplainArgs, file: &Path) -> Result<ExitCode, Failure> {
     let text = read(file).map_err(|error| Failure::from(error).of_input())?;
     let mut keys = Vec::new();
-    let lines = text.split(|&b| b == b'\n');
-    // Lines may end in CR LF, so a CR at the end is removed. A key that itself ends in CR can therefore not be
-    // explained from a file.
-    let lines = lines.map(|line| line.strip_suffix(b"\r").unwrap_or(line));
-    for (number, line) in lines.enumerate().filter(|(_, line)| !line.is_empty()) {
-        let key = encode(line).map_err(|problem| {
+    for (number, line) in text.lines().enumerate().filter(|(_, line)| !line.is_empty()) {
+        let key = encode(line.as_bytes()).map_err(|problem| {
             Failure::bad_input(format!("{} line {}: {problem}", file.display(), number + 1))
         })?;
         keys.push(key);
@@ -248,20 +244,20 @@ fn route(args: &ExplainArgs) -> String {
     args.route.as_ref().map_or_else(String::new, |name| format!("&route={}", percent_encode(name.as_bytes())))
 }
 
-fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
-    let mut text = Vec::new();
+fn read(file: &Path) -> anyhow::Result<String> {
+    let mut bytes = Vec::new();
     if file == Path::new("-") {
-        std::io::stdin().read_to_end(&mut text).context("standard input")?;
+        std::io::stdin().read_to_end(&mut bytes).context("standard input")?;
     } else {
-        text = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+        bytes = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
     }
-    // In UTF-16, ASCII has a zero in every other byte. A key may have zeros, but hardly so.
-    let is_utf16 = matches!(
-        text[..],
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [1..=0xff, 0, 1..=0xff, 0, ..] | [0, 1..=0xff, 0, 1..=0xff, ..]
+    let text =
+        ringway_text::decode_text(&bytes).with_context(|| format!("cannot read {}", file.display()))?;
+    anyhow::ensure!(
+        !text.contains('\0'),
+        "{} has zero bytes, like UTF-16 without a byte order mark; save it as UTF-8",
+        file.display()
     );
-    anyhow::ensure!(!is_utf16, "{} is UTF-16 text; save it as UTF-8", file.display());
-    text.drain(..if text.starts_with(BYTE_ORDER_MARK) { BYTE_ORDER_MARK.len() } else { 0 });
     Ok(text)
 }
 
@@ -409,13 +405,14 @@ mod tests {
     }
 
     #[test]
-    fn file_of_keys_may_have_a_byte_order_mark_but_is_no_utf_16() {
+    fn file_of_keys_is_utf_8_or_marked_utf_16() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let keys = |bytes: &[u8]| std::fs::write(&file, bytes).map(|()| read(file.path())).unwrap();
-        assert_eq!(keys(b"\xef\xbb\xbfa\nb").unwrap(), b"a\nb");
-        assert_eq!(keys(b"a\0\0b").unwrap(), b"a\0\0b");
-        for text in [&b"\xff\xfea\0"[..], b"\xfe\xff\0a", b"a\0b\0", b"\0a\0b"] {
-            assert!(keys(text).unwrap_err().to_string().contains("UTF-16"));
+        for bytes in [&b"\xef\xbb\xbfa"[..], b"\xff\xfea\0", b"\xfe\xff\0a"] {
+            assert_eq!(keys(bytes).unwrap(), "a");
+        }
+        for bytes in [&b"a\0b\0"[..], b"\0a\0b", b"m\xfcller"] {
+            assert!(format!("{:#}", keys(bytes).unwrap_err()).contains("as UTF-8"));
         }
     }
 }

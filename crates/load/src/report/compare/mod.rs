@@ -288,8 +288,8 @@ impl SavedRun {
         let mut bytes = Vec::new();
         let opened = File::open(file).map(|file| file.take(FILE_BYTES_MAX));
         opened.and_then(|mut file| file.read_to_end(&mut bytes)).map_err(|error| error.to_string())?;
-        let text = crate::keys::decode(bytes)?;
-        let bytes = text.trim_start_matches('\u{feff}').as_bytes();
+        let text = ringway_text::decode_text(&bytes).map_err(|error| error.to_string())?;
+        let bytes = text.as_bytes();
         match parse::<Versioned>(bytes)?.version {
             version if version == u64::from(VERSION) => parse(bytes),
             version => Err(format!(
