@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use ringway_route::outlier::SPARED_AFTER;
+use ringway_choice::outlier::SPARED_AFTER;
 
 use super::{Site, echoing, name_in};
 use crate::support::plain::{Server, list, ok};

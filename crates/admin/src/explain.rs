@@ -7,13 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str};
-use ringway_dispatch::SharedRamp;
-use ringway_proxy::key::{RoutedSample, RoutingHead, SampleClient, SampleVerdict, Unroutable};
-use ringway_proxy::{AccessRule, KeySource, Reason, RouteOptions, RoutingOptions, StickySession};
-use ringway_route::{
+use ringway_choice::{
     Access, Affinity, AffinityCause, BackendStates, Chooser, HealthView, NodeLoads, PickOutcome, PickReason,
     PoolKind,
 };
+use ringway_dispatch::SharedRamp;
+use ringway_proxy::key::{RoutedSample, RoutingHead, SampleClient, SampleVerdict, Unroutable};
+use ringway_proxy::{AccessRule, KeySource, Reason, RouteOptions, RoutingOptions, StickySession};
 use ringway_topology::{Health, KEY_BYTES_MAX, Map, NodeEntry, NodeIndex, Ownership, Partition};
 use serde::Deserialize;
 

@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use ringway_backends::Backends;
+use ringway_choice::HealthView;
 use ringway_control::ClusterView;
 use ringway_dispatch::{PoolProtocol, SharedRamp};
 use ringway_kv::{Compacted, DiskSpace, DumpScope, LiveDump};
@@ -15,7 +16,6 @@ use ringway_member::{Member, MemberHandle};
 use ringway_node::{OwnerHandle, StoreError};
 use ringway_proxy::{HostPattern, HttpPool, RoutingOptions};
 use ringway_reason::finding::Finding;
-use ringway_route::HealthView;
 use ringway_table::Table;
 use ringway_table_source::SharedTable;
 use ringway_topology::{Map, Partition, SnapshotCell, StoreId};

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringway_base::Rng;
+use ringway_choice::HealthView;
+use ringway_choice::candidates::PoolOrder;
+use ringway_choice::ramp::{MOVE_SPREAD, Ramp};
+use ringway_choice::room::delay;
 use ringway_control::backends::{Backend, BackendPlane, BackendPlaneOptions, CheckRules, Observation};
 use ringway_reason::failure::BackendError;
-use ringway_route::HealthView;
-use ringway_route::candidates::PoolOrder;
-use ringway_route::ramp::{MOVE_SPREAD, Ramp};
-use ringway_route::room::delay;
 use ringway_topology::{
     ClusterSettings, Map, Membership, NodeIndex, Partition, PartitionCount, Phase, Placement, Weight,
 };

@@ -3,10 +3,10 @@
 use std::cell::{OnceCell, RefCell};
 use std::time::Duration;
 
+use ringway_choice::admission::WorkerAdmission;
+use ringway_choice::{AdmissionControl, Delivery, Reason, ServiceTimes};
 use ringway_net::clock;
 use ringway_net::edge::{CpuUse, intake};
-use ringway_route::admission::WorkerAdmission;
-use ringway_route::{AdmissionControl, Delivery, Reason, ServiceTimes};
 use ringway_topology::Partition;
 use tokio::sync::{Semaphore, SemaphorePermit};
 

@@ -4,9 +4,9 @@ use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ringway_choice::verdict::{follow_pause, retry_pause};
+use ringway_choice::{AttemptOutcome, PoolChange, Reason, RetryFacts, Step, Verdict, next_step};
 use ringway_net::out_of_line;
-use ringway_route::verdict::{follow_pause, retry_pause};
-use ringway_route::{AttemptOutcome, PoolChange, Reason, RetryFacts, Step, Verdict, next_step};
 use tokio::time::{Instant, sleep};
 
 use crate::hold::hold_request;

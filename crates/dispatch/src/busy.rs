@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use ringway_choice::NodeLoads as _;
+use ringway_choice::spread::overflow_rank;
 use ringway_net::clock;
-use ringway_route::NodeLoads as _;
-use ringway_route::spread::overflow_rank;
 use ringway_topology::{Health, Map, NodeEntry, NodeId, NodeIndex, Partition, Phase};
 use tokio::time::Instant;
 

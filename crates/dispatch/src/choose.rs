@@ -3,9 +3,9 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringway_route::chooser::{FailedAttempts, FailedBackend};
-use ringway_route::verdict::verdict_without_owner;
-use ringway_route::{
+use ringway_choice::chooser::{FailedAttempts, FailedBackend};
+use ringway_choice::verdict::verdict_without_owner;
+use ringway_choice::{
     Affinity, BackendStates, Chooser, HealthView, NodeLoads, PickOutcome, PickReason, PoolKind, Reason,
     Verdict,
 };

@@ -4,7 +4,7 @@
 //!
 //! *Cost*: one load and one comparison while the level `debug` is off.
 
-use ringway_route::{AttemptOutcome, Step, Verdict};
+use ringway_choice::{AttemptOutcome, Step, Verdict};
 use tracing::debug;
 use tracing::field::debug as name_of;
 use tracing::level_filters::LevelFilter;

@@ -11,7 +11,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringway_route::{Access, AttemptOutcome, Bypass, HealthView, PoolKind, Reason, hold};
+use ringway_choice::{Access, AttemptOutcome, Bypass, HealthView, PoolKind, Reason, hold};
 use ringway_topology::{Health, Map, NodeIndex};
 use tokio::time::Instant;
 

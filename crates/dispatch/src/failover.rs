@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
+use ringway_choice::candidates::{PoolHealth, Repeat, RepeatContext, Setback, repeat};
+use ringway_choice::chooser::{FailedBackend, LastAttempt};
+use ringway_choice::{AttemptOutcome, Reason, RetryFacts, StatusRule, Step, TriedOwners, VerdictContext};
 use ringway_net::upstream::Fallback;
-use ringway_route::candidates::{PoolHealth, Repeat, RepeatContext, Setback, repeat};
-use ringway_route::chooser::{FailedBackend, LastAttempt};
-use ringway_route::{AttemptOutcome, Reason, RetryFacts, StatusRule, Step, TriedOwners, VerdictContext};
 use ringway_topology::{Health, Map};
 
 use crate::{AttemptTarget, Dispatcher, Node, RoutedRequest};

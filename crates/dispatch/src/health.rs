@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use ringway_choice::admission::ProcessAdmission;
+use ringway_choice::health::BackendHealth;
 use ringway_net::upstream::AllWorkers;
-use ringway_route::admission::ProcessAdmission;
-use ringway_route::health::BackendHealth;
 use ringway_topology::{Health, Map, NodeEntry, SnapshotCell};
 
 use crate::admission::RequestKind;

@@ -6,8 +6,8 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use ringway_choice::{HoldCapacity, HoldLimits, Reason, hold, verdict};
 use ringway_net::random::ordered;
-use ringway_route::{HoldCapacity, HoldLimits, Reason, hold, verdict};
 use ringway_topology::{Epoch, Health, Map, NodeId, Ownership, Partition, StoreId};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;

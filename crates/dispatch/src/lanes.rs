@@ -3,8 +3,8 @@
 use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
 
+use ringway_choice::multiplexing::{self, Lane, LaneFacts, ResponseSizes};
 use ringway_net::upstream::NodePool;
-use ringway_route::multiplexing::{self, Lane, LaneFacts, ResponseSizes};
 
 /// The lanes of one backend. Only the backend's ordinary pool decides whether the backend is down.
 #[derive(Debug, Default)]

@@ -34,7 +34,7 @@
 //!
 //! # Where to start reading
 //!
-//! `attempts.rs` has the loop, `choose.rs` and `record.rs` what it calls for each attempt. `ringway-route` has the pure
+//! `attempts.rs` has the loop, `choose.rs` and `record.rs` what it calls for each attempt. `ringway-choice` has the pure
 //! rules behind both.
 
 pub mod access_log;

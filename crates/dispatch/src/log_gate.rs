@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use ringway_route::Reason;
+use ringway_choice::Reason;
 use ringway_topology::Partition;
 
 use crate::metrics::StatusClass;

@@ -8,10 +8,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringway_choice::health::{BackendHealth, Failure, Silence};
+use ringway_choice::{HealthView, NodeLoads, OutlierOptions};
 use ringway_net::clock;
 use ringway_net::upstream::{NodePool, UpstreamPools};
-use ringway_route::health::{BackendHealth, Failure, Silence};
-use ringway_route::{HealthView, NodeLoads, OutlierOptions};
 use ringway_topology::{Health, Map, NodeEntry, NodeId, NodeIndex};
 use tokio::time::Instant;
 
@@ -333,7 +333,7 @@ impl Node {
     /// Counts a response that had not ended at its deadline. The node has sent no error.
     pub fn count_expired(&self, elapsed: Duration) {
         self.metrics.failure(elapsed);
-        self.metrics.note_failure(FailureCause::Backend(ringway_route::Reason::Deadline.into()));
+        self.metrics.note_failure(FailureCause::Backend(ringway_choice::Reason::Deadline.into()));
     }
 
     /// Counts a request whose client has left while the node had not responded.

@@ -4,7 +4,7 @@
 
 use std::rc::Rc;
 
-use ringway_route::{Reason, hold};
+use ringway_choice::{Reason, hold};
 use tokio::time::Instant;
 
 use crate::dispatcher::Dispatcher;

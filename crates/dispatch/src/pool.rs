@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use ringway_choice::admission::{RouterClients, WorkerClients};
+use ringway_choice::queue::QueueOptions;
+use ringway_choice::{BudgetOptions, HealthView, NodeLoads, OutlierOptions, PoolKind, RetryBudget};
 use ringway_net::tls::{NodeProtocol, UpstreamTls};
 use ringway_net::upstream::UpstreamPools;
-use ringway_route::admission::{RouterClients, WorkerClients};
-use ringway_route::queue::QueueOptions;
-use ringway_route::{BudgetOptions, HealthView, NodeLoads, OutlierOptions, PoolKind, RetryBudget};
 use ringway_topology::{Health, Map, NodeEntry, NodeId, NodeIndex, Partition, SnapshotReader};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -598,7 +598,7 @@ impl Pool {
         self.reader.borrow().clone()
     }
 
-    /// The number under which a held request counts in [`HoldCapacity`](ringway_route::HoldCapacity), where one partition
+    /// The number under which a held request counts in [`HoldCapacity`](ringway_choice::HoldCapacity), where one partition
     /// takes half of the room at most. One of several pools counts like one partition.
     pub(crate) fn hold_share(&self, partition: Partition) -> Partition {
         if self.is_only || self.name.is_none() { partition } else { Partition(u32::MAX - self.index) }

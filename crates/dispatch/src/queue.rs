@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use ringway_route::Reason;
-use ringway_route::queue::{FairQueue, LongestLine, Prospect, QueueOptions, Ticket};
+use ringway_choice::Reason;
+use ringway_choice::queue::{FairQueue, LongestLine, Prospect, QueueOptions, Ticket};
 use ringway_topology::Phase;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use ringway_choice::HealthView;
+use ringway_choice::ramp::{Interim, Ramp};
 use ringway_net::random::ordered;
-use ringway_route::HealthView;
-use ringway_route::ramp::{Interim, Ramp};
 use ringway_topology::{Map, NodeEntry, NodeId, Partition};
 use tokio::runtime::Handle;
 use tokio::time::Instant;

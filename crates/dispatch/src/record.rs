@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use ringway_choice::candidates::Side;
+use ringway_choice::health::{BackendHealth, Failure};
+use ringway_choice::{AttemptOutcome, HealthView, PickReason, Reason};
 use ringway_net::clock;
-use ringway_route::candidates::Side;
-use ringway_route::health::{BackendHealth, Failure};
-use ringway_route::{AttemptOutcome, HealthView, PickReason, Reason};
 
 use crate::choose::AttemptTarget;
 use crate::detour::{self, Detour};

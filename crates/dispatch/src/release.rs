@@ -8,7 +8,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use ringway_route::hold::{RELEASE_SLOTS, release_wait_max};
+use ringway_choice::hold::{RELEASE_SLOTS, release_wait_max};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 

@@ -5,10 +5,10 @@ use std::fmt::Write as _;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ringway_choice::candidates::PoolHealth;
+use ringway_choice::chooser::RequestTraits;
+use ringway_choice::{Access, Affinity, AffinityCause, Delivery, PickReason, Reason, TriedOwners};
 use ringway_net::clock;
-use ringway_route::candidates::PoolHealth;
-use ringway_route::chooser::RequestTraits;
-use ringway_route::{Access, Affinity, AffinityCause, Delivery, PickReason, Reason, TriedOwners};
 use ringway_topology::{Epoch, KeyHasher, Map, NodeId, NodeIndex, Partition, REPLICAS_MAX};
 use tokio::time::Instant;
 

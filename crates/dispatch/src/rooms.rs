@@ -1,4 +1,4 @@
-//! The server of each key that has long connections, for all workers. [`ringway_route::room`] says when such a room moves.
+//! The server of each key that has long connections, for all workers. [`ringway_choice::room`] says when such a room moves.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use ringway_route::candidates::Side;
-use ringway_route::{HealthView, PickReason};
+use ringway_choice::candidates::Side;
+use ringway_choice::{HealthView, PickReason};
 use ringway_topology::{Map, NodeId, NodeIndex};
 use tokio::time::Instant;
 

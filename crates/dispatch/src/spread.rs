@@ -1,7 +1,7 @@
 //! Applies [`Spread`] to a request. The result is an affinity, so retries and failover need no further rule.
 
-use ringway_route::spread::{Spread, SpreadBackend, SpreadOptions};
-use ringway_route::{Affinity, AffinityCause, Chooser};
+use ringway_choice::spread::{Spread, SpreadBackend, SpreadOptions};
+use ringway_choice::{Affinity, AffinityCause, Chooser};
 use ringway_topology::{Health, NodeIndex, Phase};
 
 use crate::{Dispatcher, NamedAffinity, PreferredServer, RoutedRequest};

@@ -5,9 +5,9 @@ use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::Duration;
 
+use ringway_choice::{HealthView, Reason};
 use ringway_net::out_of_line;
 use ringway_net::random::ordered;
-use ringway_route::{HealthView, Reason};
 use ringway_topology::{Health, Map};
 
 use crate::{AttemptTarget, Dispatcher, RoutedRequest, Upload, detour};

@@ -7,8 +7,8 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ringway_choice::HealthView;
 use ringway_net::random::ordered;
-use ringway_route::HealthView;
 use ringway_topology::{Health, Map, NodeId, NodeIndex, Partition};
 use tokio::time::{Instant, timeout_at};
 

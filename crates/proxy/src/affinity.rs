@@ -1,4 +1,4 @@
-//! Ties a request to one ordinary backend, which the [chooser](ringway_route::chooser) then puts before the key's owners.
+//! Ties a request to one ordinary backend, which the [chooser](ringway_choice::chooser) then puts before the key's owners.
 //!
 //! A request has at most one affinity. The first row that applies gives it, and retries in the same pool keep it:
 //!
@@ -16,10 +16,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Method;
+use ringway_choice::candidates::Side;
+use ringway_choice::{Affinity, AffinityCause};
 use ringway_dispatch::rooms::Room;
 use ringway_dispatch::{NamedAffinity, PreferredServer, RoutedRequest};
-use ringway_route::candidates::Side;
-use ringway_route::{Affinity, AffinityCause};
 
 use crate::exchange::Exchange;
 use crate::other_server::{self, OtherServerRules};

@@ -1,6 +1,7 @@
 //! A request from its head to its [`Exchange`]: the screening, the route, the guards, the key and the pool.
 
 use http::{HeaderValue, Response, header, request};
+use ringway_choice::{Access, Reason};
 use ringway_dispatch::{RequestProgress, RoutedRequest};
 use ringway_http::body::replayable::ReplayableBody;
 use ringway_http::body::{Body, UnparsedHead};
@@ -9,7 +10,6 @@ use ringway_http::clock;
 use ringway_http::edge::ConnectionInfo;
 use ringway_http::http1::unparsed_head::{FieldLines, MayTunnel};
 use ringway_http::websocket::Handshake;
-use ringway_route::{Access, Reason};
 use ringway_topology::Partition;
 use tokio::time::Instant;
 

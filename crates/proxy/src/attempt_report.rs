@@ -4,9 +4,9 @@ use std::cell::Cell;
 use std::fmt;
 use std::rc::Rc;
 
+use ringway_choice::health::Failure;
 use ringway_dispatch::{Node, Nodes};
 use ringway_http::upstream::IncompleteCounter;
-use ringway_route::health::Failure;
 
 use crate::exchange::Exchange;
 use crate::metrics::RouteMetrics;

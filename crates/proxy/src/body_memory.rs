@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use ringway_route::Reason;
-use ringway_route::body_budget::{BodyBudget, Destination};
+use ringway_choice::Reason;
+use ringway_choice::body_budget::{BodyBudget, Destination};
 use tokio::sync::{Notify, Semaphore};
 use xxhash_rust::xxh3::xxh3_64;
 

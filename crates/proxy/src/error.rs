@@ -2,10 +2,10 @@
 //! trailers-only.
 
 use http::{HeaderValue, Response, StatusCode, header};
+use ringway_choice::Reason;
 use ringway_http::body::Body;
 use ringway_http::fields::mark_never_indexed;
 use ringway_http::problem::ProblemDocument;
-use ringway_route::Reason;
 use ringway_topology::Partition;
 
 use crate::headers::{PROXY_STATUS, X_REQUEST_ID};

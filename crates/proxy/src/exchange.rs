@@ -5,6 +5,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::rc::Rc;
 
 use http::{Method, Response, StatusCode, Version, header, request};
+use ringway_choice::Reason;
 use ringway_dispatch::{AttemptTarget, RequestProgress, RoutedRequest};
 use ringway_http::body::replayable::ReplayableBody;
 use ringway_http::body::{Body, ClientHandle};
@@ -12,7 +13,6 @@ use ringway_http::http1::buffers;
 use ringway_http::http1::unparsed_head::{self, FieldLines};
 use ringway_http::upstream::{TunnelPermit, UpstreamBody, UpstreamResponseError};
 use ringway_http::websocket::Handshake;
-use ringway_route::Reason;
 
 use crate::access_log::AccessLogLine;
 use crate::front_door::Visit;

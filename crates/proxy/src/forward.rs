@@ -4,6 +4,8 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use http::{Response, StatusCode};
+use ringway_choice::Reason;
+use ringway_choice::multiplexing::Lane;
 use ringway_dispatch::{AdmittedAttempt, AttemptFailure, Dispatcher, Node, NodeRefusal, Pool, RoutedRequest};
 use ringway_http::body::replayable::ReplayableBody;
 use ringway_http::out_of_line;
@@ -11,8 +13,6 @@ use ringway_http::upstream::{
     Fallback, OutstandingGuard, PreparedRequest, Resend, UpstreamBody, UpstreamCall, UpstreamCallError,
     UpstreamResponseError,
 };
-use ringway_route::Reason;
-use ringway_route::multiplexing::Lane;
 
 use crate::claim::Claim;
 use crate::forward_http2::forward_http2;

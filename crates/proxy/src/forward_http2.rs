@@ -3,13 +3,13 @@
 use std::future::poll_fn;
 
 use http::Response;
+use ringway_choice::Reason;
 use ringway_dispatch::AttemptFailure;
 use ringway_http::body::Body;
 use ringway_http::upstream::{
     Http2Call, Http2Head, StreamError, StreamLease, UpstreamBody, UpstreamResponseError,
 };
 use ringway_http::{clock, out_of_line};
-use ringway_route::Reason;
 use tokio::time::timeout;
 
 use crate::forward::AttemptState;

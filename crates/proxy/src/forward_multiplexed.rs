@@ -1,16 +1,16 @@
 //! One attempt on a shared connection to a storage node or a companion.
 //!
 //! A request never waits for such a connection: it takes HTTP/1.1 instead. So outages, detours and holds are all decided by
-//! the backend's ordinary pool. [`ringway_route::multiplexing`] has the rule for which requests are multiplexed.
+//! the backend's ordinary pool. [`ringway_choice::multiplexing`] has the rule for which requests are multiplexed.
 
 use std::future::poll_fn;
 
 use http::{Response, Version};
+use ringway_choice::Reason;
+use ringway_choice::multiplexing::{Lane, LaneFacts};
 use ringway_dispatch::{AttemptFailure, AttemptTarget};
 use ringway_http::tls::HTTP2;
 use ringway_http::upstream::{Http2Call, StreamError, StreamLease, UpstreamBody};
-use ringway_route::Reason;
-use ringway_route::multiplexing::{Lane, LaneFacts};
 
 use crate::exchange::Exchange;
 use crate::forward::AttemptState;

@@ -9,6 +9,7 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri, Version, header, request};
 use http_body::Body as _;
 use ipnet::IpNet;
+use ringway_choice::Reason;
 use ringway_http::body::{Body, UnparsedHead};
 use ringway_http::client::{self, Client, is_trusted};
 use ringway_http::edge::ConnectionInfo;
@@ -16,7 +17,6 @@ use ringway_http::fields::{self, is_grpc, is_host, is_ringway_field, mark_never_
 use ringway_http::http1::output_buffer::OutputBuffer;
 use ringway_http::http1::unparsed_head::{FieldLines, InspectedHeaders, MayTunnel};
 use ringway_http::upstream::{AddedFields, UpstreamRequest};
-use ringway_route::Reason;
 use ringway_topology::{Epoch, Partition};
 
 use crate::forwarded;

@@ -8,8 +8,8 @@ use std::borrow::Cow;
 use std::net::IpAddr;
 
 use http::{Extensions, HeaderMap, Method, Uri, header};
+use ringway_choice::Reason;
 use ringway_http::tls::{CertificateName, ClientCertificate};
-use ringway_route::Reason;
 use ringway_topology::KEY_BYTES_MAX;
 
 use crate::layer;

@@ -8,11 +8,11 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use http::{HeaderMap, header};
+use ringway_choice::Reason;
 use ringway_dispatch::{Wait, debug_log};
 use ringway_http::body::replayable::ReplayableBody;
 use ringway_http::body::{Body, ClientHandle};
 use ringway_http::clock;
-use ringway_route::Reason;
 use tokio::time::{Instant, timeout};
 
 use crate::arrival::{Arrival, Opening};

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Method;
+use ringway_choice::Reason;
+use ringway_choice::upload_pace::UploadPace;
 use ringway_dispatch::{Pool, Wait, debug_log};
-use ringway_route::Reason;
-use ringway_route::upload_pace::UploadPace;
 use ringway_topology::Ownership;
 use tokio::time::{Instant, timeout};
 

@@ -165,15 +165,15 @@ pub use proxy::{LoadAtBackend, Proxy, ProxyAdditions, ProxyReloader, ReloadError
 pub use reads::ReadConsistency;
 pub use respond::COMPANION_REFUSAL;
 pub use rewrite::{PassedGuard, PathRewrite};
+pub use ringway_choice::queue::QueueOptions;
+pub use ringway_choice::spread::SpreadOptions;
+pub use ringway_choice::{BudgetOptions, OutlierOptions, Reason};
 pub use ringway_dispatch::BusyOptions;
 pub use ringway_dispatch::{PoolHold, PoolOptions, PoolSource};
 pub use ringway_http::body::{Body, BoxError};
 pub use ringway_http::client::Client;
 pub use ringway_http::fields::ADDED_FIELDS_MAX;
 pub use ringway_http::{edge, tls};
-pub use ringway_route::queue::QueueOptions;
-pub use ringway_route::spread::SpreadOptions;
-pub use ringway_route::{BudgetOptions, OutlierOptions, Reason};
 pub use router::{ClusterFeed, Router, RouterError, Routers, UnansweredWrite};
 pub use session::{LogPosition, LogPositionError};
 pub use sticky::{SameSite, StickyCookie, StickySession};

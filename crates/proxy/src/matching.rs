@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use http::{HeaderName, HeaderValue, Method, Uri, header};
-use ringway_route::Reason;
+use ringway_choice::Reason;
 
 use crate::front_door::{FrontDoor, is_preflight};
 use crate::key::{self, RoutingHead};

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, Method, header};
 use ipnet::IpNet;
+use ringway_choice::{BudgetOptions, OutlierOptions, Reason};
 pub use ringway_dispatch::StreamTimeouts;
 pub use ringway_dispatch::hold::HoldOptions;
 use ringway_dispatch::pool::{GeneralOptions, PoolOptions, PoolSource};
 use ringway_http::client::{self, Client};
 use ringway_http::edge::EdgeOptions;
 use ringway_http::tls::{CertificateName, HTTP2, NodeProtocol, UpstreamTls};
-use ringway_route::{BudgetOptions, OutlierOptions, Reason};
 use ringway_topology::{KEY_BYTES_MAX, ZoneName};
 use thiserror::Error;
 
@@ -470,7 +470,7 @@ impl Default for UpstreamOptions {
             idle_per_node_max: 128,
             connections_per_node_max: 1_024,
             connections_max: 8_192,
-            overload_wait: ringway_route::admission::WAIT_MAX_DEFAULT,
+            overload_wait: ringway_choice::admission::WAIT_MAX_DEFAULT,
             retries: 1,
             replay_bytes: 64 << 10,
             body_memory_max: 256 << 20,

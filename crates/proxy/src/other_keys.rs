@@ -4,9 +4,9 @@
 //! would not be found again, and a read would miss a stored value.
 
 use http::{HeaderName, Uri};
+use ringway_choice::Reason;
 use ringway_dispatch::{Node, Pool};
 use ringway_http::http1::unparsed_head::{self, FieldLines};
-use ringway_route::Reason;
 
 use crate::exchange::RequestFacts;
 use crate::front_door;

@@ -7,13 +7,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use http::{Response, StatusCode};
+use ringway_choice::candidates::{PoolHealth, Side, WithoutLoads};
+use ringway_choice::spread::SpreadOptions;
+use ringway_choice::{Affinity, AffinityCause, Chooser};
 use ringway_dispatch::rooms::Room;
 use ringway_dispatch::{AttemptTarget, BusyOptions, Node, OpenAtServer, Pool, RoutedRequest};
 use ringway_http::body::Body;
 use ringway_http::upstream::UpstreamBody;
-use ringway_route::candidates::{PoolHealth, Side, WithoutLoads};
-use ringway_route::spread::SpreadOptions;
-use ringway_route::{Affinity, AffinityCause, Chooser};
 use ringway_topology::{Map, Partition};
 
 use crate::RoutePolicy;

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use ringway_route::Reason;
+use ringway_choice::Reason;
 
 /// Decodes `%XX` and nothing else: a plus stays a plus.
 ///

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use http::StatusCode;
+use ringway_choice::spread::SpreadOptions;
 use ringway_dispatch::BusyOptions;
-use ringway_route::spread::SpreadOptions;
 
 use crate::front_door::FrontDoor;
 use crate::matching::RouteConditions;

@@ -6,13 +6,13 @@ use std::task::Poll;
 use std::time::Duration;
 
 use http::{HeaderValue, Method, Response, StatusCode, header};
+use ringway_choice::reason::advice::{FAILOVER_CHOICE, REMOVED_ROW, WRONG_PLACE};
+use ringway_choice::{Delivery, Reason};
 use ringway_dispatch::{FailedRequest, Node, Pool, PreferredServer, RequestProgress};
 use ringway_http::body::{Body, UnparsedHead, UploadContinues};
 use ringway_http::http1::unparsed_head::upstream_values;
 use ringway_http::upstream::{StreamError, TunnelTerms, UploadTerms, UpstreamBody, UpstreamResponseError};
 use ringway_http::{clock, fields};
-use ringway_route::reason::advice::{FAILOVER_CHOICE, REMOVED_ROW, WRONG_PLACE};
-use ringway_route::{Delivery, Reason};
 use ringway_topology::{Ownership, Partition};
 
 use crate::attempt_report::{AttemptReport, BodyWatch};

@@ -3,8 +3,8 @@
 mod guards;
 
 use http::{Extensions, Uri};
+use ringway_choice::Reason;
 use ringway_http::http1::unparsed_head::{RawTarget, RewrittenTarget};
-use ringway_route::Reason;
 
 pub use self::guards::PassedGuard;
 pub(crate) use self::guards::RewriteGuards;

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, Cache};
 use http::{Request, Response};
+use ringway_choice::{HoldCapacity, Reason};
 use ringway_dispatch::{Dispatcher, MapFeed, PoolHold, PoolSource, PublishedPool};
 use ringway_http::body::Body;
 use ringway_http::edge::{ConnectionInfo, WorkerService};
@@ -20,7 +21,6 @@ use ringway_http::tls::{TlsError, UpstreamTls};
 use ringway_http::upstream::TunnelCapacity;
 use ringway_http::websocket::WEBSOCKET;
 use ringway_http::{clock, random};
-use ringway_route::{HoldCapacity, Reason};
 use ringway_topology::{Health, Map, SnapshotCell};
 use thiserror::Error;
 use tokio::sync::watch;

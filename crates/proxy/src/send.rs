@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use http::{Response, StatusCode};
+use ringway_choice::{AttemptOutcome, Reason};
 use ringway_dispatch::AttemptFailure::{self, Blameless, Lost, NotSent, RequestFailed};
 use ringway_dispatch::{
     AdmittedAttempt, AttemptTarget, Node, RequestKind, ResponseKind, Upload, admit, debug_log, record_answer,
@@ -15,7 +16,6 @@ use ringway_dispatch::{
 use ringway_http::body::ClientState;
 use ringway_http::upstream::{Fallback, LOSS_DELAY, Resend, UpstreamBody};
 use ringway_http::{clock, interim};
-use ringway_route::{AttemptOutcome, Reason};
 use tokio::time::{Instant, Sleep};
 
 use crate::exchange::{Exchange, is_node_failure};

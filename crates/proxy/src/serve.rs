@@ -6,13 +6,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use http::{Method, Request, Response, StatusCode, header};
+use ringway_choice::{AttemptOutcome, PickReason, PoolChange, Reason, RetryFacts, StatusRule};
 use ringway_dispatch::{AttemptTarget, Upload, Wait, dispatch};
 use ringway_http::body::Body;
 use ringway_http::edge::ConnectionInfo;
 use ringway_http::http1::unparsed_head::upstream_values;
 use ringway_http::upstream::UpstreamBody;
 use ringway_http::{out_of_line, task_yield};
-use ringway_route::{AttemptOutcome, PickReason, PoolChange, Reason, RetryFacts, StatusRule};
 
 use crate::affinity::{Occasion, set_affinity};
 use crate::arrival::{Arrival, Opening, RequestOrigin};

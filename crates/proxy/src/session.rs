@@ -8,7 +8,7 @@ use std::fmt::{self, Display};
 use std::str::FromStr;
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
-use ringway_route::Reason;
+use ringway_choice::Reason;
 use ringway_topology::{Epoch, Partition};
 
 use crate::key;

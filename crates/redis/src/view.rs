@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use ringway_choice::Reason;
 use ringway_dispatch::metrics::StatusClass;
 use ringway_dispatch::{Dispatcher, FailedRequest, Node, Pool};
 use ringway_redis_core::link::{Conditions, keeps_keys_visible, route_again, route_waiter_again};
@@ -12,7 +13,6 @@ use ringway_redis_core::record::Stamp;
 use ringway_redis_core::{Facts, ServerFacts, Verdict};
 use ringway_resp::cluster::{NodeAddress, Redirect};
 use ringway_resp::write;
-use ringway_route::Reason;
 use ringway_topology::{Health, KeyHasher, Map, NodeIndex, Partition};
 use tokio::time::Instant;
 

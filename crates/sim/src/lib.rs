@@ -2,7 +2,7 @@
 //! that the design must survive.
 //!
 //! A run is determined by its scenario, its seed and its number of nodes. The simulator drives the pure crates that
-//! ship (`ringway-control`, `ringway-gossip`, `ringway-ownership`, `ringway-redis-core`, `ringway-route`), and replaces
+//! ship (`ringway-control`, `ringway-gossip`, `ringway-ownership`, `ringway-redis-core`, `ringway-choice`), and replaces
 //! sockets, disks and clocks by models. `docs/internals/simulator.md` describes the scenarios, the rules and the reports.
 //!
 //! # Entry points

@@ -4,11 +4,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringway_choice::{Access, HealthView, NodeLoads, PickContext, PickOutcome, TriedOwners, pick};
 use ringway_control::plane::SearchRules;
 use ringway_control::records::Binding;
 use ringway_control::{MemberKind, NodeRecord, Plane, PlaneOptions};
 use ringway_gossip::{Config, Identity, Keyring};
-use ringway_route::{Access, HealthView, NodeLoads, PickContext, PickOutcome, TriedOwners, pick};
 use ringway_topology::settings::CONTRACT_VERSION;
 use ringway_topology::{
     ClusterSettings, ClusterUuid, Map, NodeId, NodeIndex, Owner, Partition, Phase, Weight, ZoneName,

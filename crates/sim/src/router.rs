@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringway_control::{Command, plane::ClaimHint};
-use ringway_ownership::{Admission, Claim, RequestId};
-use ringway_route::verdict::{
+use ringway_choice::verdict::{
     AttemptOutcome, Verdict as RouteVerdict, VerdictContext, follow_pause, verdict,
 };
+use ringway_control::{Command, plane::ClaimHint};
+use ringway_ownership::{Admission, Claim, RequestId};
 use ringway_topology::{Epoch, Health, NodeId, Partition};
 
 use crate::checkers::{Checkers, Rule};

@@ -76,7 +76,7 @@ const RULES: &[Rule] = &[
     pure("ringway-reason", &[], &[]),
     pure("ringway-table", &[], &[ERRORS, HASH, SNAPSHOT]),
     pure("ringway-resp", &["ringway-topology"], &[ERRORS, HASH, RINGS, SNAPSHOT]),
-    pure("ringway-route", &["ringway-reason", "ringway-topology"], &[ERRORS, HASH, RINGS, SNAPSHOT]),
+    pure("ringway-choice", &["ringway-reason", "ringway-topology"], &[ERRORS, HASH, RINGS, SNAPSHOT]),
     pure(
         "ringway-ownership",
         &["ringway-base", "ringway-codec", "ringway-topology"],
@@ -113,7 +113,7 @@ const RULES: &[Rule] = &[
             "ringway-reason",
             "ringway-redis-core",
             "ringway-resp",
-            "ringway-route",
+            "ringway-choice",
             "ringway-topology",
         ],
         &[ERRORS, HASH, RINGS, SNAPSHOT, AEAD, REDIS, SPELLING],
@@ -156,10 +156,10 @@ const RULES: &[Rule] = &[
     // `ringway-http` speaks the protocols. It does not choose the node for a request, so it knows no cluster.
     shell("ringway-http", &["ringway-net", "ringway-reason"]),
     // `ringway-dispatch` chooses the node for a request. It knows no protocol either.
-    shell("ringway-dispatch", &["ringway-net", "ringway-reason", "ringway-route", "ringway-topology"]),
+    shell("ringway-dispatch", &["ringway-net", "ringway-reason", "ringway-choice", "ringway-topology"]),
     shell(
         "ringway-proxy",
-        &["ringway-dispatch", "ringway-http", "ringway-route", "ringway-table", "ringway-topology"],
+        &["ringway-dispatch", "ringway-http", "ringway-choice", "ringway-table", "ringway-topology"],
     ),
     shell(
         "ringway-node",
@@ -201,7 +201,7 @@ const RULES: &[Rule] = &[
             "ringway-reason",
             "ringway-redis-core",
             "ringway-resp",
-            "ringway-route",
+            "ringway-choice",
             "ringway-topology",
         ],
     ),
@@ -249,7 +249,7 @@ const RULES: &[Rule] = &[
             "ringway-node",
             "ringway-proxy",
             "ringway-reason",
-            "ringway-route",
+            "ringway-choice",
             "ringway-table",
             "ringway-table-source",
             "ringway-topology",
@@ -273,7 +273,7 @@ const RULES: &[Rule] = &[
             "ringway-node",
             "ringway-proxy",
             "ringway-redis",
-            "ringway-route",
+            "ringway-choice",
             // For `ringway sim`. It is pure, and brings no package that the binary does not already contain.
             "ringway-sim",
             "ringway-table",
@@ -382,7 +382,7 @@ fn outdated_lock(path: &str, lock: &str, name: &str, direct: &BTreeSet<String>) 
 mod tests {
     use super::*;
 
-    const RULE: Rule = pure("ringway-route", &["ringway-topology"], &[HASH]);
+    const RULE: Rule = pure("ringway-choice", &["ringway-topology"], &[HASH]);
 
     fn check(direct: &str, transitive: &str) -> Result<Vec<String>> {
         let members = names("ringway-gossip\nringway-route\nringway-topology\n");
@@ -391,22 +391,22 @@ mod tests {
 
     #[test]
     fn allowed_crate_dependencies_pass() {
-        let direct = "ringway-route v0.1.0 (/x)\nringway-topology v0.1.0 (/y)\n";
+        let direct = "ringway-choice v0.1.0 (/x)\nringway-topology v0.1.0 (/y)\n";
         let transitive = format!("{direct}xxhash-rust v0.8.15 (*)\n");
         assert_eq!(check(direct, &transitive).unwrap(), Vec::<String>::new());
     }
 
     #[test]
     fn forbidden_dependency_between_workspace_crates_is_reported() {
-        let direct = "ringway-route v0.1.0\nringway-gossip v0.1.0\n";
-        assert_eq!(check(direct, direct).unwrap(), ["ringway-route: must not use ringway-gossip"]);
+        let direct = "ringway-choice v0.1.0\nringway-gossip v0.1.0\n";
+        assert_eq!(check(direct, direct).unwrap(), ["ringway-choice: must not use ringway-gossip"]);
     }
 
     #[test]
     fn indirect_dependency_of_a_crate_without_io_on_tokio_is_reported() {
-        let direct = "ringway-route v0.1.0\nringway-topology v0.1.0\n";
+        let direct = "ringway-choice v0.1.0\nringway-topology v0.1.0\n";
         let transitive = format!("{direct}tokio v1.54.0\n");
-        assert_eq!(check(direct, &transitive).unwrap(), ["ringway-route: is pure and must not reach tokio"]);
+        assert_eq!(check(direct, &transitive).unwrap(), ["ringway-choice: is pure and must not reach tokio"]);
     }
 
     #[test]
@@ -419,7 +419,7 @@ mod tests {
         let mut members: BTreeSet<String> = RULES.iter().map(|rule| rule.name.to_owned()).collect();
         assert_eq!(unmatched(&members), Vec::<String>::new());
         members.insert("ringway-new".to_owned());
-        members.remove("ringway-route");
+        members.remove("ringway-choice");
         assert_eq!(unmatched(&members).len(), 2);
     }
 

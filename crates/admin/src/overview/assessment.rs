@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use ringway_choice::HealthView;
 use ringway_control::{ClusterView, Impairment, OwnershipView};
 use ringway_member::MemberHandle;
 use ringway_member::clock::wall_generation;
 use ringway_reason::advice::SLOW;
 use ringway_reason::finding::{Finding, Subject};
-use ringway_route::HealthView;
 use ringway_topology::Map;
 
 use super::zones;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use ringway_choice::outlier::SPARED_AFTER;
 use ringway_proxy::metrics::{NodeTraffic, TrafficTotals};
-use ringway_route::outlier::SPARED_AFTER;
 
 use crate::api::{HistoryRow, HistoryView, PoolView};
 use crate::diagnosis::unusual::{NodeLoad, NodeLoads, UnusualNode, unusual_nodes};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ringway_choice::Reason;
 use ringway_net::counters::{Counter, Gauge, Label};
-use ringway_route::Reason;
 
 use super::cells::{MetricsTable, OTHER};
 use super::declare::number;

@@ -3,8 +3,8 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use ringway_choice::queue::LongestLine;
 use ringway_net::counters::{Counter, Gauge};
-use ringway_route::queue::LongestLine;
 use tokio::time::Instant;
 
 use super::cells::Histogram;

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use http::Version;
+use ringway_choice::PickReason;
 use ringway_dispatch::access_log::text::{
     push_address, push_common_time, push_decimal, push_hex_escaped, push_ip, push_member, push_number,
     push_padded, push_rfc3339,
 };
-use ringway_route::PickReason;
 use ringway_topology::Partition;
 
 use super::line::{LineRecord, ResponseEnd};
@@ -168,8 +168,8 @@ fn version(version: Version) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use ringway_choice::Reason;
     use ringway_dispatch::access_log::LineTimes;
-    use ringway_route::Reason;
     use ringway_topology::Epoch;
 
     use super::super::client_texts::ClientTextLengths;

@@ -9,12 +9,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, Response, StatusCode, Version, request};
 use http_body::{Body as _, Frame, SizeHint};
+use ringway_choice::{PickReason, Reason};
 use ringway_dispatch::RequestProgress;
 use ringway_dispatch::access_log::{AccessLogFormat, LineTimes, LogRecord, WorkerAccessLog};
 use ringway_http::body::{Body, BodyFollower, BoxError, ClientPause, SplicedBytes};
 use ringway_http::http1::unparsed_head::FieldLines;
 use ringway_http::upstream::NodePool;
-use ringway_route::{PickReason, Reason};
 use ringway_topology::{Epoch, Partition};
 use tokio::time::Instant;
 

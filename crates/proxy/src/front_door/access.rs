@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use http::{HeaderName, StatusCode, Uri};
 use ipnet::IpNet;
+use ringway_choice::Reason;
 use ringway_http::client::Client;
-use ringway_route::Reason;
 
 use super::cors::is_preflight;
 use super::rules::{Rule, RuleSource, Rules, has_own_guards, is_exempt};

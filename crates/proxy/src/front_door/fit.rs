@@ -3,7 +3,7 @@
 //! A guard holds if it fits any reading. An exception holds only if it fits all of them.
 
 use http::{HeaderName, Method, header};
-use ringway_route::Reason;
+use ringway_choice::Reason;
 
 use crate::key::{self, RoutingHead};
 use crate::matching::{RouteConditions, ValueCondition, header_values, parameter_values};

@@ -4,7 +4,7 @@
 //! must not be missing. So neither adding nor removing is safe, and a request whose readings disagree is refused.
 
 use http::HeaderName;
-use ringway_route::Reason;
+use ringway_choice::Reason;
 
 use super::access::{AccessControl, Applicant};
 use super::judge::client_readings;

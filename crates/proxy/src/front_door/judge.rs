@@ -7,8 +7,8 @@ use std::cell::OnceCell;
 use std::sync::Arc;
 
 use http::{Method, StatusCode};
+use ringway_choice::Reason;
 use ringway_http::tls::ClientCertificate;
-use ringway_route::Reason;
 
 use super::FrontDoor;
 use super::access::{AccessControl, Applicant};

@@ -1,7 +1,7 @@
 //! Keeps `..` from leading a request to a path that no route opens at its pool, as in `/public/../secret`.
 
 use http::Method;
-use ringway_route::Reason;
+use ringway_choice::Reason;
 
 use super::access::{AccessControl, Applicant};
 use super::fit::{decoded_host, upper_case_method};

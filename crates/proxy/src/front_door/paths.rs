@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use http::Uri;
-use ringway_route::Reason;
+use ringway_choice::Reason;
 
 use crate::percent::{leniently_decoded, leniently_decoded_bytes};
 use crate::template::{PathTemplate, is_literal_byte};

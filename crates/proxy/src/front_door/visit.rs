@@ -3,13 +3,13 @@
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use http_body::Body as _;
 use http_body_util::Limited;
+use ringway_choice::Reason;
 use ringway_http::body::Body;
 use ringway_http::client::Client;
 use ringway_http::clock;
 use ringway_http::edge::ConnectionInfo;
 use ringway_http::http1::unparsed_head::FieldLines;
 use ringway_http::tls::ClientCertificate;
-use ringway_route::Reason;
 
 use super::access::{AccessControl, Applicant, ClientAddress, Refusal};
 use super::cors::{CorsRequest, is_preflight};

@@ -7,12 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body::{Body as _, Frame, SizeHint};
+use ringway_choice::Reason;
 use ringway_http::body::idle::BodyIdleTimer;
 use ringway_http::body::replayable::ReplayableBody;
 use ringway_http::body::{Body, BodyFollower, BoxError, ClientPause};
 use ringway_http::clock;
 use ringway_http::upstream::{StreamError, UpstreamBody};
-use ringway_route::Reason;
 use tokio::time::{Sleep, sleep_until};
 
 use super::deadline::Deadline;

@@ -1,8 +1,8 @@
 //! The status of a call, and what it means for the views and for the backend.
 
 use http::{HeaderMap, HeaderValue, Response};
+use ringway_choice::Reason;
 use ringway_http::upstream::StreamError;
-use ringway_route::Reason;
 
 use super::{ENDED_BY_PROXY, MESSAGE, MOVED, STATUS};
 use crate::metrics::StatusClass;

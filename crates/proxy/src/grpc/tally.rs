@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use ringway_choice::Reason;
+use ringway_choice::health::Failure;
+use ringway_choice::reason::advice::{GRPC_CODES, INCOMPLETE_RESPONSE};
 use ringway_http::clock;
-use ringway_route::Reason;
-use ringway_route::health::Failure;
-use ringway_route::reason::advice::{GRPC_CODES, INCOMPLETE_RESPONSE};
 
 use super::status::CallEnd;
 use crate::attempt_report::AttemptReport;

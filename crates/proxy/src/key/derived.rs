@@ -6,7 +6,7 @@ use std::str::FromStr;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use regex_lite::{Regex, RegexBuilder};
-use ringway_route::Reason;
+use ringway_choice::Reason;
 use serde_json::Value;
 
 use crate::pattern::SEARCHED_BYTES_MAX;

@@ -7,7 +7,7 @@ use std::str::FromStr;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use ringway_route::Reason::{self, KeyAmbiguous, KeyMissing};
+use ringway_choice::Reason::{self, KeyAmbiguous, KeyMissing};
 use serde::Deserializer as _;
 use serde::de::{IgnoredAny, Visitor};
 use serde_json::Deserializer;

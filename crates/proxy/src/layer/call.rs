@@ -5,12 +5,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
 use http::{Extensions, StatusCode};
+use ringway_choice::Reason;
 use ringway_dispatch::RequestProgress;
 use ringway_http::body::lent::Loan;
 use ringway_http::client::Client;
 use ringway_http::edge::panic_text;
 use ringway_http::upstream::Tunnel;
-use ringway_route::Reason;
 use send_wrapper::SendWrapper;
 use tokio::time::Instant;
 

@@ -8,9 +8,9 @@ use std::task::{Context, Poll};
 
 use http::{Request, Response, header, request};
 use http_body::Body as _;
+use ringway_choice::Reason;
 use ringway_http::body::lent::{LentBody, LentRequest};
 use ringway_http::body::{self as edge, BodyFailure, UnparsedHead, UploadContinues};
-use ringway_route::Reason;
 use send_wrapper::SendWrapper;
 use tower_service::Service;
 

@@ -9,13 +9,13 @@ use std::task::{Context, Poll};
 
 use http::{Method, Request, Response, StatusCode, header, request};
 use http_body::Body as _;
+use ringway_choice::Reason;
+use ringway_choice::reason::advice::{LAYER_REFUSAL, LAYER_RESPONSE};
 use ringway_dispatch::RequestProgress;
 use ringway_http::body::lent::LentRequest;
 use ringway_http::body::{self as edge, UnparsedHead, UploadContinues};
 use ringway_http::clock;
 use ringway_http::edge::ConnectionInfo;
-use ringway_route::Reason;
-use ringway_route::reason::advice::{LAYER_REFUSAL, LAYER_RESPONSE};
 
 use super::body::{BodyKind, GuardedBody};
 use super::call::{CallEnd, CallReport, CallResponse, LayerCall, LayerFault};

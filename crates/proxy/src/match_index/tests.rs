@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 
 use http::{Extensions, HeaderMap, Method, Uri, header};
 use ringway_base::Rng;
-use ringway_route::Reason;
+use ringway_choice::Reason;
 
 use super::*;
 use crate::front_door::{

@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
+use ringway_choice::room::RoomVerdict;
 use ringway_dispatch::Node;
 use ringway_http::edge::handover::{self, Role};
-use ringway_route::room::RoomVerdict;
 use ringway_table::Version;
 use tokio::time::{Instant, sleep};
 

@@ -1,7 +1,7 @@
 //! Long connections follow their key: a WebSocket or an event stream ends when the key's requests go to another server.
 //!
 //! This file says where one connection belongs. [`follower`] asks that for all connections of a worker.
-//! [`ringway_dispatch::rooms`] sends the requests of a key to its connections, and [`ringway_route::room`] has the rules.
+//! [`ringway_dispatch::rooms`] sends the requests of a key to its connections, and [`ringway_choice::room`] has the rules.
 
 mod follower;
 
@@ -13,15 +13,15 @@ use std::time::Duration;
 
 use http::{Method, Response, Uri, header};
 use http_body::Body as _;
+use ringway_choice::candidates::{Side, WithoutLoads};
+use ringway_choice::ramp::Interim;
+pub(crate) use ringway_choice::ramp::MOVE_SPREAD;
+use ringway_choice::room::{RoomContext, RoomVerdict, delay, room_verdict};
+use ringway_choice::{Chooser, PickReason, Reason};
 use ringway_dispatch::rooms::Room;
 use ringway_dispatch::{Node, Pool};
 use ringway_http::body::Body;
 use ringway_http::http1::unparsed_head::response_values;
-use ringway_route::candidates::{Side, WithoutLoads};
-use ringway_route::ramp::Interim;
-pub(crate) use ringway_route::ramp::MOVE_SPREAD;
-use ringway_route::room::{RoomContext, RoomVerdict, delay, room_verdict};
-use ringway_route::{Chooser, PickReason, Reason};
 use ringway_topology::{Map, Partition};
 
 pub(crate) use self::follower::Follower;

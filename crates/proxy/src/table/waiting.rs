@@ -5,11 +5,11 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use http::StatusCode;
+use ringway_choice::{Delivery, Reason};
 use ringway_dispatch::Wait;
 use ringway_dispatch::hold::HeldRequest;
 use ringway_http::random::ordered;
 use ringway_http::upstream::LOSS_DELAY;
-use ringway_route::{Delivery, Reason};
 use ringway_table::DirectoryAnswer;
 use ringway_topology::Partition;
 use tokio::time::{Instant, Sleep, sleep, timeout_at};

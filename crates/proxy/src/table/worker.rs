@@ -4,9 +4,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ringway_choice::Reason;
 use ringway_dispatch::Pool;
 use ringway_http::clock;
-use ringway_route::Reason;
 use ringway_table::{DirectoryAnswer, Target, Version, pool_by_hash};
 
 use super::directory::{Directory, PendingAnswer};

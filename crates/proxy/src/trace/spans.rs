@@ -9,11 +9,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use http::{HeaderMap, Method, Response, StatusCode, Version, request};
 use http_body::Body as _;
+use ringway_choice::{AttemptOutcome, Reason};
 use ringway_dispatch::{Node, RequestProgress, RoutedRequest, Wait, debug_log};
 use ringway_http::body::{Body, UnparsedHead};
 use ringway_http::clock;
 use ringway_http::upstream::UpstreamBody;
-use ringway_route::{AttemptOutcome, Reason};
 use tokio::time::Instant;
 
 use super::context::SpanContext;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
+use ringway_choice::{PickReason, Step};
 use ringway_control::backends::BackendEvent;
 use ringway_proxy::Reason;
-use ringway_route::{PickReason, Step};
 
 use crate::history::{Event, Head, History, Record};
 use crate::processes::{Input, Rules};

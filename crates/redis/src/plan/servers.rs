@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use ringway_choice::Reason;
 use ringway_redis_core::durability::Wait;
 use ringway_redis_core::{RecordPlace, record};
 use ringway_resp::action::ServerCommand;
@@ -10,7 +11,6 @@ use ringway_resp::merge::InfoOptions;
 use ringway_resp::reply::Reply;
 use ringway_resp::request::Request;
 use ringway_resp::{merge, parse_integer, write};
-use ringway_route::Reason;
 
 use super::{Part, Plan, Planner};
 use crate::client::gather::{Merge, unless_all_fail, unless_error};

@@ -3,13 +3,13 @@
 use std::future::poll_fn;
 use std::time::Duration;
 
+use ringway_choice::Reason;
 use ringway_dispatch::Node;
 use ringway_net::buffers::PooledBuffer;
 use ringway_net::upstream::{ConnectionLease, Fallback, Resend};
 use ringway_redis_core::is_wrong_password;
 use ringway_redis_core::link::{Greeted, Greeting};
 use ringway_resp::reply::ReplyScanner;
-use ringway_route::Reason;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 

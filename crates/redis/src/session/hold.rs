@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use ringway_choice::Reason;
 use ringway_redis_core::RecordPlace;
 use ringway_resp::action::{Action, SessionCommand};
 use ringway_resp::command::{has_block_option, reads_from_end};
-use ringway_route::Reason;
 use tokio::time::Instant;
 
 use super::transaction::Transaction;

@@ -23,6 +23,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::Context;
 
+use ringway_choice::Reason;
 use ringway_dispatch::metrics::Observation;
 use ringway_net::clock;
 use ringway_redis_core::link::with_stream_ends;
@@ -31,7 +32,6 @@ use ringway_resp::command::{Command, Effect, has_block_option, reads_from_end};
 use ringway_resp::keys::prefix_pattern;
 use ringway_resp::request::Request;
 use ringway_resp::{Version, write};
-use ringway_route::Reason;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use self::client_commands::MoveNotice;

@@ -6,10 +6,10 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use ringway_choice::Reason;
 use ringway_dispatch::Node;
 use ringway_resp::cluster::{NodeAddress, Redirect};
 use ringway_resp::write;
-use ringway_route::Reason;
 use ringway_topology::Partition;
 use tokio::time::Instant;
 

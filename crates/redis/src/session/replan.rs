@@ -2,12 +2,12 @@
 
 use std::rc::Rc;
 
+use ringway_choice::Reason;
 use ringway_redis_core::durability::Wait;
 use ringway_resp::action::Action;
 use ringway_resp::command::Effect;
 use ringway_resp::merge;
 use ringway_resp::request::{self, OwnedRequest};
-use ringway_route::Reason;
 
 use super::Call;
 use super::blocks::{add_command, assemble, may_send};

@@ -2,11 +2,11 @@
 
 use std::rc::Rc;
 
+use ringway_choice::Reason;
 use ringway_redis_core::durability::Wait;
 use ringway_resp::command::Effect;
 use ringway_resp::merge;
 use ringway_resp::reply::Reply;
-use ringway_route::Reason;
 use ringway_topology::NodeId;
 
 use super::{Call, Lane, Progress, Session};

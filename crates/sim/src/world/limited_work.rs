@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ringway_route::{AdmissionControl, ServiceTimes};
+use ringway_choice::{AdmissionControl, ServiceTimes};
 
 use super::World;
 use crate::network::ProcessIndex;

@@ -1,8 +1,8 @@
 //! Backends in whose queues many requests wait long, or are refused.
 
+use ringway_choice::queue::LongestLine;
 use ringway_dispatch::metrics::LONG_QUEUE_WAIT;
 use ringway_reason::finding::{Code, Finding, Subject};
-use ringway_route::queue::LongestLine;
 
 use super::{Counts, Judge, is_share};
 

@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 use std::rc::Rc;
 
+use ringway_choice::{Access, AttemptOutcome, Reason};
 use ringway_dispatch::access_log::{LineTimes, LogRecord, WorkerAccessLog};
 use ringway_dispatch::metrics::StatusClass;
 use ringway_dispatch::{
@@ -12,7 +13,6 @@ use ringway_dispatch::{
 use ringway_http::counters::ConnectionEnd;
 use ringway_http::edge::{Accepted, EdgeWorker, Listener, ListenerOptions, Protocol};
 use ringway_http::tls::Alpn;
-use ringway_route::{Access, AttemptOutcome, Reason};
 use ringway_topology::Partition;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 

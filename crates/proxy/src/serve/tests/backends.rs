@@ -4,7 +4,7 @@ use super::harness::*;
 use super::*;
 use crate::RoutePolicy;
 use http::header;
-use ringway_route::outlier::SPARED_AFTER;
+use ringway_choice::outlier::SPARED_AFTER;
 
 #[test]
 fn ordinary_http_backend_gets_no_ringway_headers_and_its_421_is_forwarded() {

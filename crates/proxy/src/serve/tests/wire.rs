@@ -768,7 +768,7 @@ fn idle_timeout_closes_pooled_connections_even_without_new_requests() {
 #[test]
 fn backend_gets_the_requests_of_a_hold_a_few_at_a_time() {
     const HELD: usize = 100;
-    const SLOTS: usize = ringway_route::hold::RELEASE_SLOTS;
+    const SLOTS: usize = ringway_choice::hold::RELEASE_SLOTS;
     run(async {
         let node = FakeNode::start(vec![Act::Hang; HELD + 1]).await;
         let cluster = Cluster::derived(&[]);

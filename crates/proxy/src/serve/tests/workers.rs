@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ringway_route::outlier::SPARED_AFTER;
+use ringway_choice::outlier::SPARED_AFTER;
 
 use super::*;
 use crate::RoutePolicy;

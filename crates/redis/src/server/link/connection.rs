@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
+use ringway_choice::Reason;
 use ringway_dispatch::Node;
 use ringway_dispatch::metrics::{Observation, StatusClass};
 use ringway_net::buffers::{PooledBuffer, discard_front};
@@ -16,7 +17,6 @@ use ringway_resp::command::Effect;
 use ringway_resp::reply::{Reply, ReplyScanner};
 use ringway_resp::whole::scalar_length;
 use ringway_resp::write;
-use ringway_route::Reason;
 use tokio::io::AsyncWrite as _;
 use tokio::time::Instant;
 

@@ -15,6 +15,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ringway_choice::Reason;
 use ringway_dispatch::Node;
 use ringway_dispatch::metrics::HoldGuard;
 use ringway_net::clock;
@@ -24,7 +25,6 @@ pub(crate) use ringway_redis_core::link::{Dialect, Purpose, Sending, WatchStep};
 use ringway_resp::command::Effect;
 use ringway_resp::reply::Reply;
 use ringway_resp::{Version, write};
-use ringway_route::Reason;
 use tokio::time::{Instant, sleep};
 
 use self::connection::Connection;

@@ -22,7 +22,7 @@
 //! ```
 //! use std::time::Duration;
 //!
-//! use ringway_route::{BudgetOptions, RetryBudget};
+//! use ringway_choice::{BudgetOptions, RetryBudget};
 //!
 //! let options = BudgetOptions { percent: 20, per_second: 0, ..BudgetOptions::default() };
 //! let mut budget = RetryBudget::new(options);
