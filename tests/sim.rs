@@ -38,7 +38,7 @@ fn simulator_runs_are_equal_for_the_same_seed_and_differ_for_other_seeds() {
 /// The binary reproduces the recorded digests.
 #[test]
 fn simulator_runs_reproduce_their_recorded_digests() {
-    let recorded = include_str!("../crates/sim/digests.txt");
+    let recorded = include_str!("../crates/testing/sim/digests.txt");
     for (name, kind) in [("mixture", "mixture"), ("mixture-small", "cluster"), ("schedule", "schedule")] {
         let report = json(&["sim", "--scenario", name, "--seed", "2", "--json"]);
         let line = format!("{kind} 2 {}", report["digest"].as_str().expect("a digest"));

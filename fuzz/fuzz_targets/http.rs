@@ -12,7 +12,7 @@ mod answers;
 mod leniency;
 #[path = "http/memory.rs"]
 mod memory;
-#[path = "../../crates/http/src/edge/tests/oracle.rs"]
+#[path = "../../crates/proxy/http/src/edge/tests/oracle.rs"]
 mod oracle;
 #[path = "http/plan.rs"]
 mod plan;

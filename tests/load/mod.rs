@@ -1,6 +1,6 @@
 //! What scripts may rely on when they run `ringway load`: its exit codes, and the files that it writes.
 //!
-//! `crates/load/tests/faults.rs` tests the audit and the counters. The tests here use the same faulty server.
+//! `crates/program/load/tests/faults.rs` tests the audit and the counters. The tests here use the same faulty server.
 
 #![expect(clippy::unwrap_used, reason = "a panic names the line that failed")]
 
@@ -9,7 +9,7 @@ mod gates;
 mod real_keys;
 mod requests;
 mod scenarios;
-#[path = "../../crates/load/tests/server/mod.rs"]
+#[path = "../../crates/program/load/tests/server/mod.rs"]
 #[expect(dead_code, reason = "only some of its faults are wanted here")]
 mod server;
 

@@ -51,7 +51,7 @@ fn metrics_without_source(files: &[ProjectFile]) -> Vec<String> {
 fn crate_names(files: &[ProjectFile]) -> BTreeSet<String> {
     let of_manifest = |file: &ProjectFile| {
         let dir = file.path.strip_prefix("crates/")?.strip_suffix("/Cargo.toml")?;
-        Some(dir.to_owned())
+        dir.rsplit('/').next().map(str::to_owned)
     };
     files.iter().filter_map(of_manifest).collect()
 }
@@ -177,7 +177,7 @@ mod tests {
     fn documentation_link_or_path_to_a_missing_file_is_reported() {
         assert_eq!(problems_of("[a](../Cargo.toml) [b](https://example.org/x)"), Vec::<String>::new());
         assert_eq!(problems_of("[a](NOWHERE.md)").len(), 1);
-        assert_eq!(problems_of("see `crates/topology/src/ids.rs`"), Vec::<String>::new());
+        assert_eq!(problems_of("see `crates/map/topology/src/ids.rs`"), Vec::<String>::new());
         assert_eq!(problems_of("see `crates/nowhere/src`").len(), 1);
     }
 

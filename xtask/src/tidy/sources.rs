@@ -17,11 +17,11 @@ const SEPARATE_WORKSPACES: [&str; 3] = ["fuzz/", "benches/peers/", "examples/lay
 const YAML_LIBRARY: [&str; 2] = ["saphyr-parser", "saphyr_parser"];
 
 /// The crates that serve every protocol and know none.
-const NEUTRAL_CRATES: [&str; 2] = ["crates/dispatch/", "crates/net/"];
+const NEUTRAL_CRATES: [&str; 2] = ["crates/proxy/dispatch/", "crates/proxy/net/"];
 /// Words of protocols, in lower case. Crates of a protocol have such a word in their name, too.
 const PROTOCOL_WORDS: [&str; 6] = ["http", "hyper", "h2", "websocket", "grpc", "redis"];
 /// The admin listener speaks HTTP itself, and names no other protocol of a pool. That includes its web UI.
-const ADMIN_CRATE: &str = "crates/admin/";
+const ADMIN_CRATE: &str = "crates/program/admin/";
 const WORDS_UNKNOWN_TO_ADMIN: [&str; 6] = ["redis", "valkey", "sentinel", "memcache", "websocket", "grpc"];
 /// Texts with such a word that mean no protocol of connections: links, and the library that writes dates.
 const NOT_PROTOCOLS: [&str; 3] = ["https://", "httpdate", "http_date"];
@@ -58,10 +58,10 @@ fn file_problems(file: &ProjectFile) -> Vec<String> {
         problems.extend(manifest_problem(path, &file.text));
     }
     let names_yaml = YAML_LIBRARY.iter().any(|name| file.text.contains(name));
-    let may_name_yaml = ["crates/config/", "xtask/", "docs/"].iter().any(|dir| path.starts_with(dir))
+    let may_name_yaml = ["crates/program/config/", "xtask/", "docs/"].iter().any(|dir| path.starts_with(dir))
         || matches!(path, "Cargo.toml" | "Cargo.lock");
     if names_yaml && !may_name_yaml {
-        problems.push(format!("{path}: names the YAML library; only crates/config may"));
+        problems.push(format!("{path}: names the YAML library; only crates/program/config may"));
     }
     if NEUTRAL_CRATES.iter().any(|folder| path.starts_with(folder)) {
         problems.extend(protocol_problem(path, &file.text, &PROTOCOL_WORDS));
@@ -126,28 +126,28 @@ mod tests {
     fn protocol_name_in_a_protocol_independent_crate_is_reported() {
         for named in ["http.workspace = true", "struct HttpHead;", "use hyper::http;", "// A Redis command."]
         {
-            for path in ["crates/dispatch/src/lib.rs", "crates/net/src/lib.rs"] {
+            for path in ["crates/proxy/dispatch/src/lib.rs", "crates/proxy/net/src/lib.rs"] {
                 let problems = problems_of(path, &format!("//! Text.\n{named}\n"));
                 assert_eq!(problems.len(), 1, "{path}: {named}");
                 assert!(problems[0].starts_with(&format!("{path}:2: ")), "{problems:?}");
             }
-            assert_eq!(problems_of("crates/proxy/src/lib.rs", named).len(), 0, "{named}");
+            assert_eq!(problems_of("crates/proxy/proxy/src/lib.rs", named).len(), 0, "{named}");
         }
         let neutral = "// <https://example.org/tcp>\nuse httpdate::HttpDate;";
-        assert_eq!(problems_of("crates/net/src/lib.rs", neutral).len(), 0);
+        assert_eq!(problems_of("crates/proxy/net/src/lib.rs", neutral).len(), 0);
     }
 
     #[test]
     fn protocol_name_in_the_admin_crate_or_its_web_ui_is_reported() {
-        assert_eq!(problems_of("crates/admin/src/lib.rs", "use ringway_redis::Service;").len(), 1);
-        assert_eq!(problems_of("crates/admin/src/ui/main.js", "if (S.isRedis) return;").len(), 1);
-        assert_eq!(problems_of("crates/admin/src/lib.rs", "use hyper::http;").len(), 0);
+        assert_eq!(problems_of("crates/program/admin/src/lib.rs", "use ringway_redis::Service;").len(), 1);
+        assert_eq!(problems_of("crates/program/admin/src/ui/main.js", "if (S.isRedis) return;").len(), 1);
+        assert_eq!(problems_of("crates/program/admin/src/lib.rs", "use hyper::http;").len(), 0);
     }
 
     #[test]
     fn use_of_the_yaml_library_outside_the_config_crate_is_reported() {
         let text = "use saphyr_parser::Parser;";
-        assert_eq!(problems_of("crates/proxy/src/lib.rs", text).len(), 1);
-        assert_eq!(problems_of("crates/config/src/tree.rs", text).len(), 0);
+        assert_eq!(problems_of("crates/proxy/proxy/src/lib.rs", text).len(), 1);
+        assert_eq!(problems_of("crates/program/config/src/tree.rs", text).len(), 0);
     }
 }

@@ -5,15 +5,15 @@ use super::ProjectFile;
 /// Packages with sources outside their own directory, and where these sources are: the end-to-end tests,
 /// benches and examples of one package, and the sources that others share.
 const SPREAD_PACKAGES: [(&str, &[&str]); 3] = [
-    ("crates/http/", &["crates/net/src/tls/self_signed.rs"]),
+    ("crates/proxy/http/", &["crates/proxy/net/src/tls/self_signed.rs"]),
     ("crates/ringway/", &["examples/", "tests/"]),
     (
-        "crates/mutants/",
+        "crates/testing/mutants/",
         &[
-            "crates/ownership/src/",
-            "crates/table/src/row_move/",
-            "crates/redis-core/src/",
-            "crates/store-moves/src/",
+            "crates/store/ownership/src/",
+            "crates/tables/table/src/row_move/",
+            "crates/redis/redis-core/src/",
+            "crates/store/store-moves/src/",
         ],
     ),
 ];

@@ -1,7 +1,8 @@
 //! The load: sends requests for many keys and checks every answer. A wrong answer ends the run.
 //!
-//! `ringway load` (crates/load) is not used here, because this load has to cost less than the fastest proxy that it
-//! measures. So it composes its requests beforehand, needs no runtime, and sorts the measured durations at the end.
+//! `ringway load` (crates/program/load) is not used here, because this load has to cost less than the fastest proxy
+//! that it measures. So it composes its requests beforehand, needs no runtime, and sorts the measured durations at the
+//! end.
 //!
 //! The process that started it controls it by lines, so that only the load itself is measured. It prints `ready` when
 //! its connections have carried some requests, and begins when it reads a line. It prints `result` when every answer

@@ -3,7 +3,7 @@ Takes ringway's file as a mapping. Gives the HTTP pools with keys as JSON, by th
   on, off    the pool's own settings or its routes decide about failover
   optional   nothing decides, and ringway's default is off
   required   nothing decides, and ringway refuses the file
-The rules are those of crates/config/src/read/failover.rs and crates/proxy/src/failover.rs.
+The rules are those of crates/program/config/src/read/failover.rs and crates/proxy/proxy/src/failover.rs.
 */}}
 {{- define "ringway.failoverOfPools" -}}
 {{- $config := . }}
