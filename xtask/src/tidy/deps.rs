@@ -44,6 +44,8 @@ const REDIS: &[&str] =
     &["bytes", "itoa", "memchr", "serde", "serde_core", "serde_derive", "serde_json", "zmij"];
 /// The edit distance, for suggestions after a misspelt name.
 const SPELLING: &[&str] = &["strsim"];
+/// The decoder of text files.
+const ENCODINGS: &[&str] = &["cfg-if", "encoding_rs", "multiversion_no_op", "simdutf8"];
 /// The snapshot cell.
 const SNAPSHOT: &[&str] = &["arc-swap", "rustversion"];
 /// XChaCha20-Poly1305 for gossip packets. `libc` is needed only on platforms where the system must be asked for the
@@ -136,7 +138,7 @@ const RULES: &[Rule] = &[
     ),
     shell("ringway-member", &["ringway-codec", "ringway-control", "ringway-gossip", "ringway-topology"]),
     shell("ringway-client", &[]),
-    shell("ringway-text", &[]),
+    pure("ringway-text", &[], &[ERRORS, ENCODINGS]),
     shell("ringway-stores", &["ringway-client"]),
     // `ringway-backends` uses only the clock of `ringway-member`.
     shell(

@@ -1,6 +1,9 @@
 //! Lets a proxy route to ordinary servers ("backends"), which know nothing of ringway. This crate reads their list,
 //! checks their health, and publishes the map that the proxy routes by.
 //!
+//! On the path from gossip to the owner (docs/internals/architecture.md): the IO of steps 2 and 3 for a list of
+//! backends. It drives `ringway-control`, and publishes each map in the snapshot.
+//!
 //! ```text
 //! a Source ──Observation──▶ driver ──▶ BackendPlane (pure) ──▶ Map ──▶ SnapshotCell
 //!                             │ ▲

@@ -1,5 +1,8 @@
 //! The control plane: members and records in, partition map out. Pure: no sockets, no clock.
 //!
+//! On the path from gossip to the owner (docs/internals/architecture.md): step 2, the map. It reads the records of
+//! gossip or a list of backends, and `ringway-topology` places the partitions.
+//!
 //! # What it is for
 //!
 //! Routers need one immutable map that says which node owns each partition, and whether that node is alive. This crate

@@ -1,6 +1,9 @@
 //! Cluster membership and replicated records, spread by gossip. The crate implements SWIM, Lifeguard and Plumtree,
 //! and adds an expiry gate and anti-entropy. The crate is pure: it uses no socket, no clock and no ambient randomness.
 //!
+//! On the path from gossip to the owner (docs/internals/architecture.md): step 1, gossip. `ringway-member` drives this
+//! crate, and `ringway-control` reads its records.
+//!
 //! # Entry points
 //! [`Gossip`] is the state machine of one member, in the shape of quinn-proto: inputs are the `handle_*` functions and
 //! commands such as [`Gossip::join`] and [`Gossip::set_record`], outputs are the `poll_*` functions. Every call takes

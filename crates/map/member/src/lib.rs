@@ -1,5 +1,8 @@
 //! Cluster membership for a process: the gossip sockets, the clock, and the only writer of the map snapshot.
 //!
+//! On the path from gossip to the owner (docs/internals/architecture.md): the IO of steps 1 to 3. It drives
+//! `ringway-gossip` and `ringway-control`, and publishes each map in the snapshot.
+//!
 //! # Entry points
 //! [`Member::start`] binds one port for UDP and TCP, creates a [`ringway_control::Plane`] and drives it on the current
 //! tokio runtime. The driver passes received messages and due timers to the plane, sends what the plane queues, and

@@ -1,6 +1,9 @@
 //! Keys, partitions, placement, claims, and the immutable partition map. The crate is pure: it uses no socket, no clock
 //! and no ambient randomness.
 //!
+//! On the path from gossip to the owner (docs/internals/architecture.md): the types of steps 2 and 3: the placement,
+//! the map, and the snapshot that requests read.
+//!
 //! # From a key to its owners
 //! 1. [`keyhash`] maps a key to a partition.
 //! 2. [`placement`] computes the nodes that *should* own each partition, from the [`membership`].

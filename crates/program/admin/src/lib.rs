@@ -1,5 +1,8 @@
 //! The admin listener: probes, metrics, and a JSON API that shows and changes the cluster.
 //!
+//! On the path from gossip to the owner (docs/internals/architecture.md): beside all steps. It shows them to operators,
+//! and starts moves.
+//!
 //! The admin listener is separate from the data listener. So it still answers when the data listener is saturated, and
 //! it can be restricted to loopback.
 //!

@@ -1,5 +1,7 @@
 //! Reads YAML configuration files. The result is either validated options or a list of all problems.
 //!
+//! On the path from gossip to the owner (docs/internals/architecture.md): before all steps. It makes their options.
+//!
 //! [`load`] is the entry point. It reads a file in four steps:
 //!
 //! 1. `tree` parses the text into a tree in which every key and value has its line and column.

@@ -1,5 +1,8 @@
 //! The load generator with an audit: does a service keep its guarantees while its cluster changes?
 //!
+//! On the path from gossip to the owner (docs/internals/architecture.md): outside. It is a client that measures the
+//! steps.
+//!
 //! [`run()`] sends requests on a fixed schedule and checks what the service answers. The schedule is an open loop: a
 //! slow response delays no later request, and latency counts from the scheduled time. So a stall shows with its full
 //! length. Meanwhile the run follows the events of the cluster. The result is a [`Summary`], which becomes a JSON

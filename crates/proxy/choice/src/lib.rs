@@ -1,6 +1,9 @@
 //! Request-time decisions of the router: which owner gets an attempt, what the attempt's outcome means, and whether the
 //! request is retried or held.
 //!
+//! On the path from gossip to the owner (docs/internals/architecture.md): step 4, the choice. `ringway-dispatch` asks
+//! this crate before and after each attempt.
+//!
 //! # Entry points
 //!
 //! The data plane (`crates/proxy/dispatch/src/attempts.rs`) calls them in this order for each attempt:

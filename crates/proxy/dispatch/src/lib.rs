@@ -1,5 +1,8 @@
 //! Sends requests to the nodes of partitioned services, whatever the protocol of the requests.
 //!
+//! On the path from gossip to the owner (docs/internals/architecture.md): the loop around steps 4 and 5. It reads the
+//! snapshot, asks `ringway-choice`, and lets the protocol forward.
+//!
 //! This crate chooses a node for each attempt, judges how the attempt ended, and repeats, holds or ends the request. It
 //! knows no protocol: a crate such as `ringway-proxy` reads requests, sends them to the chosen node, and responds.
 //!

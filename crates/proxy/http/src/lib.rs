@@ -1,5 +1,8 @@
 //! HTTP for a proxy: listeners towards clients, and connections to nodes.
 //!
+//! On the path from gossip to the owner (docs/internals/architecture.md): the bytes of HTTP before step 4 and in step
+//! 5.
+//!
 //! This crate speaks the protocols and moves the bytes. `ringway-proxy` decides which node gets a request.
 //!
 //! # Entry points

@@ -1,5 +1,7 @@
 //! Connections of a proxy, whatever protocol they carry.
 //!
+//! On the path from gossip to the owner (docs/internals/architecture.md): the connections before step 4 and in step 5.
+//!
 //! # Entry points
 //!
 //! | item | what it is |

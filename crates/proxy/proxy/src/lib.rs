@@ -1,6 +1,9 @@
 //! The data plane of ringway: a reverse proxy that sends each request to the owner of its key, and the same router as a
 //! library.
 //!
+//! On the path from gossip to the owner (docs/internals/architecture.md): steps 4 and 5 for HTTP. It finds the key of a
+//! request, and forwards each attempt that `ringway-dispatch` chooses.
+//!
 //! # Entry points
 //!
 //! | type | what it is |

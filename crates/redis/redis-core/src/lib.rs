@@ -1,6 +1,8 @@
 //! The decisions of a proxy in front of Redis servers, without sockets and clocks. `ringway-redis` carries the bytes and
 //! the timers, and `ringway-sim` drives the same code against a model of the servers. docs/internals/redis.md has the rules.
 //!
+//! On the path from gossip to the owner (docs/internals/architecture.md): the decisions of steps 2, 5 and 6 for Redis.
+//!
 //! | machine | one for each | decides |
 //! |---|---|---|
 //! | [`Supervisor`] | pool | runs the next four, and publishes [`Facts`] and findings |

@@ -1,5 +1,8 @@
 //! Serves clients of Redis and Valkey in front of several plain servers, or of a Redis Cluster. docs/guide/redis.md is the manual for users.
 //!
+//! On the path from gossip to the owner (docs/internals/architecture.md): steps 4 and 5 for Redis, and the IO of its
+//! step 6.
+//!
 //! ```text
 //!             each worker                                                    once for each pool
 //!  client ─▶ client::connection ─▶ session ─▶ plan ─▶ server::link ─▶ server ◀─ supervisor ◀─ list of servers

@@ -1,5 +1,8 @@
 //! RESP, the protocol of Redis and Valkey, without sockets.
 //!
+//! On the path from gossip to the owner (docs/internals/architecture.md): the bytes of Redis before step 4 and in step
+//! 5.
+//!
 //! | module | what it does |
 //! |---|---|
 //! | [`request`] | reads the commands of clients |

@@ -2,6 +2,9 @@
 //! other requests to their owner, and does the IO of moves. `ringway-store-moves` makes the decisions, and
 //! docs/internals/store-moves.md has the rules.
 //!
+//! On the path from gossip to the owner (docs/internals/architecture.md): the owner at the end of step 5, and the IO of
+//! step 6 between unchanged stores.
+//!
 //! ```text
 //! proxy ──▶ service ──▶ requests ──▶ shared: StoreMover::admit ──▶ routers ──▶ the store, or its owner's companion
 //!              │                        ▲          │ outputs

@@ -1,6 +1,9 @@
 //! The reference store: keeps values in redb, an embedded B-tree database. docs/internals/architecture.md explains derived and
 //! claimed ownership.
 //!
+//! On the path from gossip to the owner (docs/internals/architecture.md): the disk behind `ringway-node`, in steps 5
+//! and 6.
+//!
 //! # Entry points
 //! - [`KvStore`] is the store for derived ownership. It implements [`PartitionStore`](ringway_node::PartitionStore).
 //! - [`ReplicatedStore`] is the store for claimed ownership. It implements

@@ -1,5 +1,8 @@
 //! The storage node: HTTP access to a storage engine, and the node's part in deciding who owns a partition.
 //!
+//! On the path from gossip to the owner (docs/internals/architecture.md): the owner at the end of step 5, and the IO of
+//! step 6 between storage nodes.
+//!
 //! A process becomes a storage node in three steps:
 //!
 //! 1. [`Identity::open`] locks the data directory and counts the start.

@@ -1,5 +1,8 @@
 //! The ownership protocol: one node's part in replicating partitions and in agreeing on their owners.
 //!
+//! On the path from gossip to the owner (docs/internals/architecture.md): step 6, the move, between storage nodes.
+//! `ringway-node` drives this crate.
+//!
 //! # What it is for
 //!
 //! Every partition has a replicated log, as in Raft. A *claim* (partition, epoch, owners) names the replicas of the

@@ -1,6 +1,9 @@
 //! Moves the values of unchanged HTTP stores between their companions, without sockets, disks or a clock.
 //! docs/internals/store-moves.md has the rules.
 //!
+//! On the path from gossip to the owner (docs/internals/architecture.md): step 6, the move, between unchanged stores.
+//! `ringway-companion` drives this crate.
+//!
 //! Each companion has one [`StoreMover`]. Its driver
 //! - asks it about every request before the store gets that request ([`StoreMover::admit`], [`StoreMover::end`]),
 //! - gives it each [`Input`], and

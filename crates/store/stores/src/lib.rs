@@ -1,6 +1,9 @@
 //! Lists, reads, writes and deletes the values of an HTTP store that knows nothing of ringway: a WebDAV server, an S3 server,
 //! or any server with a command that lists its paths. docs/internals/store-moves.md says what each kind can carry.
 //!
+//! On the path from gossip to the owner (docs/internals/architecture.md): the requests with which `ringway-companion`
+//! copies values in step 6.
+//!
 //! A [`Store`] does the IO that the tasks of `ringway-store-moves` need at the own store. It decides nothing about partitions.
 //!
 //! # Invariants

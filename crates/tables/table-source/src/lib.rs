@@ -1,5 +1,8 @@
 //! Tables that are not in a file: in etcd, in ringway's store, or at a directory.
 //!
+//! On the path from gossip to the owner (docs/internals/architecture.md): before step 4. It keeps the tables of
+//! `ringway-table` up to date.
+//!
 //! | type | source | start reading in |
 //! |---|---|---|
 //! | [`SharedTable`] | etcd, or a value in ringway's store. Its rows can be moved | `shared/mod.rs` |

@@ -1,5 +1,8 @@
 //! Tables that say in which pool a key lives. The crate is pure: it opens no file or socket, and reads no clock.
 //!
+//! On the path from gossip to the owner (docs/internals/architecture.md): before step 4. A table chooses the pool,
+//! whose map then chooses the backend.
+//!
 //! | module | what it has |
 //! |---|---|
 //! | [`target`] | what a row says: a pool, another name of a key, or a hold; and the order of changes |
