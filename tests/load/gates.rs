@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::{BAD_INPUT, FAILED, LoadRun};
 use crate::support::plain::{Server, ok};
-use crate::support::{finish, ringway, wait_for};
+use crate::support::{Client, Cluster, eventually, finish, ringway, run_ok, wait_for};
 
 const DELAY: Duration = Duration::from_millis(100);
 
@@ -58,6 +58,27 @@ fn slowed_action_fails_by_its_name_and_regresses_from_the_baseline() {
     );
     assert_eq!(code, Some(FAILED));
     assert_eq!(compare(["calm.json", "calm.json"]).0, Some(0));
+}
+
+#[test]
+fn action_is_not_steady_while_its_move_is_paused_or_cannot_be_seen() {
+    let cluster = Cluster::claimed(4);
+    let admin = &*cluster.proxy.admin;
+    run_ok(&["pause", "--admin", admin]);
+    run_ok(&["drain", "n4", "--admin", admin]);
+    let map = || Client::new().get(&format!("{admin}/v1/map")).json();
+    eventually("partitions wait to move", || (map()["claims"]["to_move"] != 0).then_some(()));
+    let target = format!("{}/kv/{{key}}", cluster.proxy.url);
+    // Nothing listens at port 1.
+    for (admin, cause) in [
+        (admin, "not steady before the next action or the end (moves)"),
+        ("http://127.0.0.1:1", "no listener of --admin"),
+    ] {
+        let action = "1s(name=drain,steady_within=1h)=true";
+        let arguments =
+            ["--target", &target, "--admin", admin, "--rate", "20", "--duration", "5s", "--at", action];
+        LoadRun::in_dir(cluster.dir.path(), &arguments).expect(FAILED, cause);
+    }
 }
 
 #[test]

@@ -21,8 +21,49 @@ pub(crate) struct Sample {
     /// A number that grows when keys of a list, a table or a Redis pool move, and whether such a move is under way. Both are
     /// from the first listener.
     pub(crate) key_moves: Option<(f64, bool)>,
+    /// Whether a move has partitions left.
+    pub(crate) move_state: MoveState,
     /// The responses that the first listener's process got from each server in the second before `at`.
     pub(crate) responses: BTreeMap<String, u64>,
+}
+
+/// What the admin listeners say about the move.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum MoveState {
+    /// The run has no admin listener.
+    #[default]
+    NotAsked,
+    /// No listener has responded.
+    Unknown,
+    /// Partitions have yet to move. The move may be paused or stalled.
+    Unfinished,
+    /// No partition has yet to move.
+    Ended,
+}
+
+impl MoveState {
+    fn of(texts: &[Option<String>], only_pool: Option<&str>) -> Self {
+        let has_partitions_left = |(name, labels, value): (&str, &str, f64)| {
+            name == "ringway_move_remaining_partitions" && value > 0.0 && is_of_pool(labels, only_pool)
+        };
+        if texts.is_empty() {
+            Self::NotAsked
+        } else if texts.iter().all(Option::is_none) {
+            Self::Unknown
+        } else if texts.iter().flatten().flat_map(|text| series(text)).any(has_partitions_left) {
+            Self::Unfinished
+        } else {
+            Self::Ended
+        }
+    }
+
+    /// The last word of the listeners in this time.
+    pub(crate) fn at_end_of(time: &Range<u64>, samples: &[Sample]) -> Self {
+        let states =
+            || samples.iter().filter(|sample| time.contains(&sample.at)).map(|sample| sample.move_state);
+        let known = states().rfind(|state| *state != Self::Unknown);
+        known.or_else(|| states().next()).unwrap_or_default()
+    }
 }
 
 /// The samples of a run.
@@ -86,7 +127,7 @@ impl FailingServers {
 impl Sampler {
     /// Adds the result of [`scrape`]. With `pool`, only its servers count.
     pub(super) fn add(&mut self, at: u64, texts: &[Option<String>], pool: Option<&str>) {
-        let mut sample = Sample { at, ..Sample::default() };
+        let mut sample = Sample { at, move_state: MoveState::of(texts, pool), ..Sample::default() };
         texts.iter().flatten().for_each(|text| sample.add(text));
         if let Some(Some(text)) = texts.first() {
             sample.key_moves = sample.epochs.is_none().then(|| key_moves(text, pool));
@@ -143,13 +184,24 @@ fn key_moves(text: &str, only_pool: Option<&str>) -> (f64, bool) {
     let (mut count, mut is_under_way) = (0.0, false);
     for (name, labels, value) in series(text) {
         match name {
-            _ if only_pool.is_some_and(|only| !["", only].contains(&label(labels, "pool"))) => {}
+            _ if !is_of_pool(labels, only_pool) => {}
             "ringway_partitions_moved_total" | "ringway_table_rows_changed_total" => count += value,
             "ringway_redis_moving" => is_under_way |= value > 0.0,
             _ => {}
         }
     }
     (count, is_under_way)
+}
+
+/// Whether a series is of this pool, or of the whole process.
+fn is_of_pool(labels: &str, only_pool: Option<&str>) -> bool {
+    only_pool.is_none_or(|only| ["", only].contains(&label(labels, "pool")))
+}
+
+/// The times from each sample with an unfinished move to the next sample.
+pub(crate) fn unfinished_spans(samples: &[Sample]) -> impl Iterator<Item = Range<u64>> {
+    let pairs = samples.windows(2).filter(|pair| pair[0].move_state == MoveState::Unfinished);
+    pairs.map(|pair| pair[0].at..pair[1].at)
 }
 
 /// The times between two samples in which keys of a list, a table or a Redis pool have moved.
@@ -265,6 +317,23 @@ mod tests {
                  ringway_upstream_failures_total{{node=\"a\"}} {failures}\n"
             ));
             assert_eq!(servers.names.contains("/a"), is_failing);
+        }
+    }
+
+    #[test]
+    fn move_is_unfinished_until_a_listener_says_that_nothing_is_left() {
+        let mut sampler = Sampler::default();
+        for (at, left) in (0..).zip([Some(0), Some(7), Some(7), None, Some(0), None]) {
+            let text = left.map(|left| {
+                format!("ringway_move_remaining_partitions{{pool=\"p\"}} {left}\nringway_move_remaining_partitions{{pool=\"q\"}} 9\n")
+            });
+            sampler.add(at, &[text], Some("p"));
+        }
+        assert_eq!(Vec::from_iter(unfinished_spans(&sampler.samples)), [1..2, 2..3]);
+        for (time, state) in
+            [(0..4, MoveState::Unfinished), (0..6, MoveState::Ended), (5..6, MoveState::Unknown)]
+        {
+            assert_eq!(MoveState::at_end_of(&time, &sampler.samples), state, "{time:?}");
         }
     }
 

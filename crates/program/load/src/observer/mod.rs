@@ -1,7 +1,7 @@
 //! The thread beside the load. It starts the actions, and follows the cluster through its admin listeners.
 //!
 //! Starting a process or parsing metrics takes milliseconds, which the load's thread would add to its latencies.
-//! Problems with an admin listener never fail a run. They only add a note to the report.
+//! Problems with an admin listener add a note to the report. They fail only an action with `steady_within`.
 
 mod admin;
 mod census;
@@ -31,7 +31,7 @@ pub(crate) use census::{Census, KeySample};
 pub(crate) use events::ClusterEvents;
 pub use events::Event;
 use metrics::Sampler;
-pub(crate) use metrics::{Sample, key_moving_spans};
+pub(crate) use metrics::{MoveState, Sample, key_moving_spans, unfinished_spans};
 
 /// Time before an action at which the servers of the keys are asked for.
 const CENSUS_LEAD: u64 = SECOND / 2;

@@ -10,7 +10,7 @@ use crate::clock::SECOND;
 use crate::cost::{Cost, seconds};
 use crate::engine::nanos;
 use crate::experiment::{Experiment, Step};
-use crate::observer::{Observations, key_moving_spans};
+use crate::observer::{MoveState, Observations, key_moving_spans, unfinished_spans};
 use crate::options::Options;
 use crate::stats::{SERVERS_MAX, Stats};
 
@@ -62,6 +62,7 @@ pub(super) fn results(
     let Some(periods) = &stats.periods else { return Vec::new() };
     let load_end = stats.begin + nanos(options.warmup) + stats.measured_ns.min(nanos(options.duration));
     let mut moving = moving_spans(&observations.samples);
+    moving.extend(unfinished_spans(&observations.samples));
     // A header tells the time of each move more exactly.
     if experiment.server_header.is_none() {
         moving.extend(key_moving_spans(&observations.samples));
@@ -94,10 +95,21 @@ pub(super) fn results(
         if start + took > load_end {
             cost.steady_after_seconds = None;
         }
+        let move_state = MoveState::at_end_of(&(start..end + 1), &observations.samples);
+        if move_state == MoveState::Unfinished {
+            cost.steady_after_seconds = None;
+            cost.disturbed_by = Some("moves".to_owned());
+        }
         let steady_at = cost.steady_after_seconds.map_or(end, |after| start + (after * SECOND as f64) as u64);
         cost.p99_ms = periods.p99_ms(period, steady_at.max(start + took));
+        let mut exceeded_limits = step.limits.exceeded_by(&cost);
+        if move_state == MoveState::Unknown && step.limits.steady_within.is_some() {
+            exceeded_limits.push(
+                "may not be steady: no listener of --admin has said whether partitions move".to_owned(),
+            );
+        }
         ActionResult {
-            exceeded_limits: step.limits.exceeded_by(&cost),
+            exceeded_limits,
             at_seconds: Some(seconds(start.saturating_sub(stats.begin))),
             took_seconds: Some(seconds(*took)),
             failure: ended.failure.clone(),
