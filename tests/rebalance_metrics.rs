@@ -56,6 +56,9 @@ fn proxies_with_different_placements_raise_an_alert() {
     let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let start = |at: usize, more| in_front_of(dirs[at].path(), &servers.each_ref(), more);
     let proxies = [start(0, ""), start(1, ""), start(2, "cluster: { placement: nginx }\n")];
+    for proxy in &proxies {
+        run_ok(&["status", "--wait", "--admin", &proxy.admin]);
+    }
     let pause = || wait_for(Duration::from_secs(1));
     Targets(&[("a", &proxies[0].admin), ("b", &proxies[1].admin)]).assert_alerts(&[], pause);
     Targets(&[("a", &proxies[0].admin), ("c", &proxies[2].admin)])
@@ -86,5 +89,8 @@ fn move_raises_an_alert_only_without_progress() {
     let stuck = series("move_remaining_partitions", "9x99");
     assert_firing(std::slice::from_ref(&stuck), &["RingwayMoveStandsStill"]);
     assert_firing(&[series("move_remaining_partitions", "900-1x99")], &[]);
+    let flicker = series("move_remaining_values", &"5 5 4 ".repeat(33));
+    assert_firing(&[stuck.clone(), flicker], &["RingwayMoveStandsStill"]);
+    assert_firing(&[stuck.clone(), series("move_remaining_values", "900-1x99")], &[]);
     assert_firing(&[stuck, series("handoff_bytes_total", "0+1000x99")], &[]);
 }

@@ -261,12 +261,14 @@ groups:
             ringway_map_digest shows which processes differ. Compare `ringway status` at two of them: their lists,
             their placement settings and their commits must be the same.
 
-      # One large partition takes long, so copied bytes count as progress, too.
+      # One large partition takes long, so copied bytes count as progress, too. A copy that fails again and again makes
+      # the number of values flicker, so only a change of its maximum counts.
       - alert: RingwayMoveStandsStill
         expr: >-
           max by (cluster, pool) (ringway_move_remaining_partitions) > 0
           unless on (cluster, pool) (
-            changes(ringway_move_remaining_partitions[10m]) > 0 or changes(ringway_move_remaining_values[10m]) > 0
+            changes(ringway_move_remaining_partitions[10m]) > 0
+            or max_over_time(ringway_move_remaining_values[5m]) != max_over_time(ringway_move_remaining_values[5m] offset 5m)
             or rate(ringway_handoff_bytes_total[10m]) > 0 or rate(ringway_backend_copied_bytes_total[10m]) > 0
             or changes(ringway_redis_move_percent[10m]) > 0 or changes(ringway_redis_move_copied_bytes[10m]) > 0
             or ringway_moves_paused == 1)

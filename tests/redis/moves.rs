@@ -207,6 +207,8 @@ fn move_to_a_full_server_waits_and_can_be_paused_and_resumed() {
     let (servers, proxy) = stalled_move();
     assert_eq!(proxy.metric("ringway_redis_moving{pool=\"main\"}"), 1.0);
     assert!(proxy.metric("ringway_redis_move_failures{pool=\"main\"}") >= 1.0);
+    proxy.wait_for_status("r2 is full");
+    assert_eq!(proxy.metric("ringway_redis_problems{pool=\"main\"}"), 0.0, "no command needs r2 yet");
     eventually("an event names the pair", || {
         proxy.operate(&["events"]).contains("keys are moving from r1 to r2").then_some(())
     });

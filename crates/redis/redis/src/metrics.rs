@@ -2,6 +2,7 @@
 
 use ringway_dispatch::metrics::{Metric, Metrics, RegisterError, Series};
 use ringway_net::counters::Counter;
+use ringway_reason::finding::Finding;
 use ringway_redis_core::MoveFacts;
 use ringway_redis_core::replicas::Replica;
 
@@ -30,12 +31,20 @@ const METRICS: &[Metric<Scrape>] = &[
     Metric::gauge(
         "redis_problems",
         "Problems of each pool of Redis servers that make commands fail. `ringway status` names them.",
-        |pools| by_pool(pools, |service| service.findings().iter().filter(|it| !it.is_warning()).count()),
+        |pools| {
+            by_pool(pools, |service| {
+                service.findings().iter().filter(|it| fails_commands(service, it)).count()
+            })
+        },
     ),
     Metric::gauge(
         "redis_warnings",
         "Warnings about each pool of Redis servers, such as a changed list that is not active.",
-        |pools| by_pool(pools, |service| service.findings().iter().filter(|it| it.is_warning()).count()),
+        |pools| {
+            by_pool(pools, |service| {
+                service.findings().iter().filter(|it| !fails_commands(service, it)).count()
+            })
+        },
     ),
     Metric::gauge("redis_moving", "1 while keys are moving between the servers of a pool.", |pools| {
         by_move(pools, |_| 1)
@@ -110,6 +119,12 @@ pub fn observe(metrics: &Metrics, pools: Vec<Service>) -> Result<(), RegisterErr
         commands: service.shared.commands.totals(),
     };
     metrics.declare(METRICS, move || pools.iter().map(scrape).collect())
+}
+
+/// A joining server that has no keys yet stops only its move.
+fn fails_commands(service: &Service, finding: &Finding) -> bool {
+    let is_of_empty_target = finding.subject.backend().is_some_and(|name| service.awaits_first_keys(name));
+    !finding.is_warning() && !is_of_empty_target
 }
 
 fn by_pool(pools: &[PoolScrape], value: fn(&Service) -> usize) -> Vec<Series> {

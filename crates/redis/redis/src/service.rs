@@ -349,6 +349,14 @@ impl Service {
         }
     }
 
+    /// Whether a move runs, and has not given this server any partition yet.
+    pub(crate) fn awaits_first_keys(&self, name: &str) -> bool {
+        let Ok(facts) = self.shared.facts.borrow().clone() else { return false };
+        let Some(owners) = &facts.owners else { return false };
+        let position = facts.members.iter().position(|member| member.id.as_str() == name);
+        facts.moving.is_some() && !owners.iter().any(|owner| Some(usize::from(*owner)) == position)
+    }
+
     /// The number of clients, and the bytes that count towards [`RedisOptions::clients_bytes_max`].
     #[must_use]
     pub fn clients(&self) -> (usize, usize) {
