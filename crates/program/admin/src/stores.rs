@@ -86,6 +86,11 @@ pub(crate) fn findings(cluster: &ClusterView) -> Vec<Finding> {
     if !view.is_settled && pool.founding().is_some() {
         let (state, remedy) = match view.is_paused {
             true => ("moves are paused", "`ringway resume` lets them go on"),
+            false if view.values_left().is_none() => (
+                "values are moving",
+                "keep all stores running; a store that has restarted in a move takes no values for a minute; `ringway status \
+                 --wait` waits for the end",
+            ),
             false => {
                 ("values are moving", "keep all stores running; `ringway status --wait` waits for the end")
             }

@@ -55,11 +55,20 @@ impl StoresView {
             (to_move, _) => format!("{to_move} partitions to go"),
         };
         let bytes = crate::text::bytes(sum(|it| it.bytes_copied));
-        format!(
-            "{left}, {} listed values left, {} values and {bytes} copied",
-            sum(|it| it.values_left),
-            sum(|it| it.values_copied)
-        )
+        let values = match self.values_left() {
+            Some(count) => format!("{count} listed values left"),
+            None => "their values are not listed yet".to_owned(),
+        };
+        format!("{left}, {values}, {} values and {bytes} copied", sum(|it| it.values_copied))
+    }
+
+    /// The listed values that have yet to be copied or deleted. `None` while partitions wait to move and no value is
+    /// listed.
+    #[must_use]
+    pub fn values_left(&self) -> Option<u64> {
+        let listed: u64 = self.stores.iter().map(|store| store.values_left).sum();
+        let is_unlisted = listed == 0 && self.stores.iter().any(|store| store.partitions_to_move > 0);
+        (!is_unlisted).then_some(listed)
     }
 }
 

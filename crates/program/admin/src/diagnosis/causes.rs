@@ -50,8 +50,10 @@ pub fn causes(findings: &[FindingView]) -> Vec<CauseView> {
 /// For each finding, one of its pool that explains it. The index keeps the cost linear if thousands of backends are down.
 fn parents(parts: &[Part<'_>]) -> Vec<Option<usize>> {
     let mut index: BTreeMap<_, BTreeMap<_, Vec<usize>>> = BTreeMap::new();
-    for (at, Part { view, .. }) in parts.iter().enumerate() {
-        index.entry(&view.pool).or_default().entry(view.node.as_ref()).or_default().push(at);
+    for (at, Part { view, code, .. }) in parts.iter().enumerate() {
+        // Companions forward requests to the owner, so the errors of one store show at the others.
+        let node = if *code == Code::StoreWaits { None } else { view.node.as_ref() };
+        index.entry(&view.pool).or_default().entry(node).or_default().push(at);
     }
     let cpu_shortage = parts.iter().position(|part| part.code == Code::CpuShortage);
     let own_backend = parts.iter().position(|part| part.code == Code::OwnBackend);
@@ -178,7 +180,7 @@ impl<'f> Part<'f> {
                 is_held || effect.is_wait()
             }
             (OwnBackend, _) => is_error || effect.has_ended() || effect.backends().len() == 1,
-            (DiskFull, _) => is_error || effect.has_ended(),
+            (DiskFull | StoreWaits, _) => is_error || effect.has_ended(),
             (BackendFull | WritesRefused | SaveFailed | ConnectionsRefused | ClusterFault, _) => {
                 self.view.is_problem() && !effect.is_wait()
             }

@@ -28,6 +28,20 @@ fn healthy_servers_that_report_a_broken_cluster_are_effects_of_its_cause() {
 }
 
 #[test]
+fn errors_that_companions_pass_on_are_effects_of_the_store_that_does_not_serve() {
+    let errors = ["b1", "b2", ""].map(|id| {
+        finding(
+            if id.is_empty() { Code::RequestsFail } else { Code::BackendFails },
+            id,
+            Some(Failure::Errors),
+        )
+    });
+    let findings = [&errors[..], &[finding(Code::StoreWaits, "b4", None)]].concat();
+    let [only] = &causes(&findings)[..] else { panic!("{:?}", titles(&findings)) };
+    assert_eq!(only.nodes, ["b4"]);
+}
+
+#[test]
 fn backends_with_the_same_failure_share_one_cause_with_its_effects() {
     let mut findings = vec![finding(Code::HealthIgnored, "", None), finding(Code::Slow, "", None)];
     for node in ["a", "b", "c", "d", "e"] {

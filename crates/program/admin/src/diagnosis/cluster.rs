@@ -113,6 +113,11 @@ pub(super) fn stopped_owners(members: &MembersView, map: &MapView, reported: &[F
 }
 
 fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Finding {
+    if let Some(claims) = &map.claims
+        && node.phase == "evicted"
+    {
+        return evicted_node(node, claims);
+    }
     let failed_check = members.backends.as_ref().and_then(|backends| backends.failing.get(&node.id));
     let check = match &members.backends {
         Some(backends) if node.health != "left" => {
@@ -182,6 +187,18 @@ fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Fi
         ("dead" | "left", None) => problem(fault, &step),
         _ => problem(fault, "if this lasts, see whether it runs, hangs or is cut off"),
     }
+}
+
+/// The operator has given the node up, so starting it is no next step.
+fn evicted_node(node: &NodeView, claims: &ClaimsView) -> Finding {
+    let NodeView { id, owned, .. } = node;
+    let fault =
+        format!("{id} is evicted, and {owned} of its partitions have yet to be copied to other nodes");
+    let remedy = match claims.paused {
+        true => "`ringway resume` starts the copying",
+        false => "keep all other nodes running; `ringway status --wait` waits for the copies",
+    };
+    Finding::problem(Code::BackendDown, of_node(id), fault, remedy).with_headline(format!("{id} is evicted"))
 }
 
 /// A node with a fault of its disk, its process or its network. Other owners lead its partitions.

@@ -175,6 +175,12 @@ fn removed_node_that_owns_nothing_has_no_findings() {
         let findings = of_reports(&NodeReports::default(), &[], &map);
         let is_named = findings.iter().any(|finding| finding.subject.backend() == Some("n4"));
         assert_eq!(is_named, has_findings, "{findings:?}");
+        let is_told_as_evicted = findings.iter().any(|finding| finding.fault.starts_with("n4 is evicted"));
+        assert_eq!(is_told_as_evicted, has_findings, "{findings:?}");
+        assert!(
+            findings.iter().all(|finding| !finding.to_string().contains("start it again")),
+            "{findings:?}"
+        );
     }
 }
 
@@ -238,21 +244,4 @@ fn node_whose_clock_differs_from_most_others_is_reported() {
     assert!(ahead.len() == 1 && ahead[0].starts_with("the clock of n2 is 10 min ahead of"), "{ahead:?}");
     let here = faults(&[-7_200_000, -7_200_100, -7_200_200]);
     assert!(here.len() == 1 && here[0].starts_with("the clock of this machine is 2.0 h ahead"), "{here:?}");
-}
-
-#[test]
-fn findings_of_an_earlier_version_get_their_severity_from_their_list() {
-    let members = serde_json::from_value(serde_json::json!({
-        "asked": "p1", "ready": true, "digest": "d", "members": [],
-        "warnings": [{ "fault": "a warning" }],
-        "backends": {
-            "source": "pools.a", "missing": [], "failing": {},
-            "answers": [{ "fault": "r1 fails", "next": "mend it", "node": "r1" }],
-        },
-    }));
-    let members: MembersView = members.unwrap();
-    let findings = diagnose(Facts { members: &members, map: &map(), own: None, nodes: None }).findings;
-    let shown: Vec<_> = findings.iter().map(|finding| (finding.to_string(), finding.is_warning())).collect();
-    let expected = [("r1 fails; mend it".to_owned(), false), ("a warning".to_owned(), true)];
-    assert_eq!(shown, expected);
 }

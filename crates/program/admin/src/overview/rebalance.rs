@@ -25,7 +25,7 @@ const METRICS: &[Metric<Vec<Rebalance>>] = &[
     ),
     Metric::gauge(
         "move_remaining_values",
-        "Listed values that the companions of a pool have yet to copy or delete.",
+        "Listed values that the companions of a pool have yet to copy or delete. Absent while a move waits and has listed none.",
         |all| all.iter().filter_map(|it| Some(it.series(it.values?))).collect(),
     ),
     Metric::gauge(
@@ -79,7 +79,7 @@ impl Rebalance {
             zone: list.and_then(|list| Some(list.own_zone.as_ref()?.zone.to_string())).unwrap_or_default(),
             digest: u64::from_str_radix(seen.digest.get(..DIGEST_DIGITS)?, 16).ok()?,
             partitions,
-            values: stores.map(|view| sum(&view, |store| store.values_left)),
+            values: stores.as_ref().and_then(StoresView::values_left),
             bytes: of_claims.map(|to_move| if to_move == 0 { 0 } else { state.overview.bytes_to_copy() }),
         })
     }
