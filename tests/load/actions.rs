@@ -134,7 +134,9 @@ fn check_stop_by(signal: &str) {
 #[test]
 fn invalid_action_is_refused_before_any_command_runs() {
     let dir = tempfile::tempdir().unwrap();
-    for (action, cause) in [("1s=true", "not before the end"), ("true", "like 5s="), ("5x=true", "no unit")] {
+    for (action, cause) in
+        [("1s=true", "not before the end"), ("true", "like 5s="), ("5x=true", "is no time")]
+    {
         load(dir.path(), &["--setup", "touch ran", "--at", action]).expect(BAD_INPUT, cause);
     }
     assert!(!dir.path().join("ran").exists());

@@ -226,7 +226,7 @@ fn load_report_is_written_to_standard_output_if_its_file_name_is_a_dash() {
 fn load_command_with_invalid_options_exits_with_code_2() {
     let server = Server::start(Fault::None);
     let target = format!("http://{}", server.address);
-    for wrong in [["--max-error-rate", "2"], ["--p99", "5d"], ["--json", "/nowhere/load.json"]] {
+    for wrong in [["--max-error-rate", "2"], ["--p99", "5M"], ["--json", "/nowhere/load.json"]] {
         let output = run(&[&["load", "--target", &target], &wrong[..]].concat());
         let printed = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(BAD_INPUT), "{wrong:?}: {printed}");

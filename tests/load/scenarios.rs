@@ -188,7 +188,7 @@ fn flags_replace_the_settings_of_a_scenario_however_it_was_saved() {
 #[test]
 fn each_problem_of_a_scenario_is_reported_with_its_line() {
     let dir = tempfile::tempdir().unwrap();
-    let file = "rates: 5\nduration: 5 days\nheader:\n  X-User: {key}\n  X-Token: \"s3cr3t\\n\"\naudit: maybe\nat: {soon: ls}\n";
+    let file = "rates: 5\nduration: 5 miles\nheader:\n  X-User: {key}\n  X-Token: \"s3cr3t\\n\"\naudit: maybe\nat: {soon: ls}\n";
     fs::write(dir.path().join("s.yaml"), file).unwrap();
     let printed =
         LoadRun::in_dir(dir.path(), &["--scenario", "s.yaml"]).expect(BAD_INPUT, "write `rate`").printed;

@@ -24,7 +24,7 @@ const TARGETS: [&str; 3] = ["--lib", "--bins", "--tests"];
 
 /// The tests that keep a core busy, as a filter of nextest. They run first and alone. The others have real sockets, timers
 /// and processes, and would be starved beside them.
-const CPU_BOUND: &str = "(package(/^ringway-(codec|config|control|gossip|linearizability|reason|redis-core|resp|route|sim|table|topology)$/) \
+const CPU_BOUND: &str = "(package(/^ringway-(codec|config|control|gossip|linearizability|reason|redis-core|resp|choice|sim|table|topology)$/) \
                          - binary(rings)) + binary_id(ringway-proxy::sim) + (binary(end_to_end) & test(/^sim::/))";
 
 /// Number of other tests that run at a time for each core. They mostly wait.

@@ -45,7 +45,8 @@ const REDIS: &[&str] =
 /// The edit distance, for suggestions after a misspelt name.
 const SPELLING: &[&str] = &["strsim"];
 /// The decoder of text files.
-const ENCODINGS: &[&str] = &["cfg-if", "encoding_rs", "multiversion_no_op", "simdutf8"];
+const ENCODINGS: &[&str] =
+    &["cfg-if", "core_detect", "encoding_rs", "multiversion_no_op", "rustversion", "scopeguard", "simdutf8"];
 /// The snapshot cell.
 const SNAPSHOT: &[&str] = &["arc-swap", "rustversion"];
 /// XChaCha20-Poly1305 for gossip packets. `libc` is needed only on platforms where the system must be asked for the
@@ -387,7 +388,7 @@ mod tests {
     const RULE: Rule = pure("ringway-choice", &["ringway-topology"], &[HASH]);
 
     fn check(direct: &str, transitive: &str) -> Result<Vec<String>> {
-        let members = names("ringway-gossip\nringway-route\nringway-topology\n");
+        let members = names("ringway-gossip\nringway-choice\nringway-topology\n");
         violations(&RULE, &members, &names(direct), &names(transitive))
     }
 

@@ -88,7 +88,7 @@ fn key_hashes_match_their_recorded_values() {
 }
 
 fn reference(script: &str) -> String {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/reference/placement.py");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/reference/placement.py");
     let mut child = Command::new("python3")
         .arg(path)
         .stdin(Stdio::piped())
