@@ -1,12 +1,12 @@
 //! Request-time decisions of the router: which owner gets an attempt, what the attempt's outcome means, and whether the
 //! request is retried or held.
 //!
-//! On the path from gossip to the owner (docs/internals/architecture.md): step 4, the choice. `ringway-dispatch` asks
+//! On the path from gossip to the owner (docs/internals/architecture.md): step 4, the choice. The data plane asks
 //! this crate before and after each attempt.
 //!
 //! # Entry points
 //!
-//! The data plane (`crates/proxy/dispatch/src/attempts.rs`) calls them in this order for each attempt:
+//! The data plane (`crates/proxy/proxy/src/attempts.rs`) calls them in this order for each attempt:
 //!
 //! 1. [`Chooser::choose`] chooses a backend. [`AdmissionControl`] says whether a storage node has time for the request.
 //! 2. [`next_step()`] judges the attempt's outcome: respond, retry, hold or fail. It builds on [`verdict()`].

@@ -4,12 +4,31 @@
 //!
 //! *Cost*: one load and one comparison while the level `debug` is off.
 
-use ringway_choice::{AttemptOutcome, Step, Verdict};
+use ringway_choice::{AttemptOutcome, Reason, Step, Verdict};
 use tracing::debug;
 use tracing::field::debug as name_of;
 use tracing::level_filters::LevelFilter;
 
-use crate::{AttemptTarget, RequestProgress, Wait};
+use crate::{AttemptTarget, Node, RequestProgress};
+
+/// Why a request is not being sent.
+#[derive(Debug, Clone, Copy)]
+pub enum Wait<'n> {
+    /// No node serves the partition.
+    Hold(Reason),
+    /// The key is moving to another pool.
+    Move,
+    /// A directory is asked for the key's pool.
+    Lookup,
+    /// A hold has ended, and its requests go to this node one after another.
+    Release(&'n Node),
+    /// This node has as many open requests as its queue allows.
+    Queue(&'n Node),
+    /// The pause before a retry.
+    Backoff,
+    /// The client is still sending the request.
+    Upload,
+}
 
 /// `RINGWAY_LOG=info,request=debug` shows these lines and no other debug lines.
 pub const TARGET: &str = "request";
@@ -21,8 +40,9 @@ pub fn is_enabled() -> bool {
     LevelFilter::current() >= LevelFilter::DEBUG
 }
 
+/// Logs the target of the next attempt, or why there is none.
 #[cold]
-pub(crate) fn choice(request_id: &str, progress: &RequestProgress, choice: &Result<AttemptTarget, Verdict>) {
+pub fn choice(request_id: &str, progress: &RequestProgress, choice: &Result<AttemptTarget, Verdict>) {
     let partition = progress.partition.map(|partition| partition.0);
     match choice {
         Ok(AttemptTarget { node, epoch, claimed, .. }) => {

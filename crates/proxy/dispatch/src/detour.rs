@@ -15,12 +15,12 @@ use ringway_choice::{Access, AttemptOutcome, Bypass, HealthView, PoolKind, Reaso
 use ringway_topology::{Health, Map, NodeIndex};
 use tokio::time::Instant;
 
-use crate::attempts::Upload;
 use crate::choose::AttemptTarget;
 use crate::dispatcher::Dispatcher;
 use crate::metrics::worker::FailureCause;
 use crate::nodes::Node;
 use crate::request::RoutedRequest;
+use crate::time_limits::Upload;
 
 /// How long a primary may be silent before another node forwards the request. A primary that is down is replaced sooner.
 const SILENCE_MAX: Duration = Duration::from_secs(3);

@@ -188,7 +188,7 @@ impl Dispatcher {
 
     /// Whether the pool's retry budget has a retry left. It is then taken.
     #[cold]
-    pub(crate) fn withdraw_retry(&self, pool: &Pool) -> bool {
+    pub fn withdraw_retry(&self, pool: &Pool) -> bool {
         let granted = pool.withdraw_retry(self.now());
         if !granted {
             self.metrics.retry_budget_denied();

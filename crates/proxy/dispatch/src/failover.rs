@@ -45,7 +45,7 @@ impl RoutedRequest<'_> {
 
     /// The facts after an attempt at `target`, without those of the protocol. `None`: no node could be chosen.
     #[cold]
-    pub(crate) fn retry_facts(
+    pub fn retry_facts(
         &self,
         dispatcher: &Dispatcher,
         target: Option<&AttemptTarget>,
@@ -101,7 +101,7 @@ impl RoutedRequest<'_> {
 
     /// Counts a resend. An ordinary backend gets no more copies of a write than `upstream.retries` says. A read keeps
     /// its retries, because its backend may be ending.
-    pub(crate) fn begin_resend(&mut self, outcome: AttemptOutcome) {
+    pub fn begin_resend(&mut self, outcome: AttemptOutcome) {
         self.resends += 1;
         if self.pool.is_plain && !self.is_safe() && matches!(outcome, AttemptOutcome::Lost(_)) {
             self.retries += 1;
@@ -139,13 +139,13 @@ impl RoutedRequest<'_> {
     }
 
     /// Ends the request's resends at a backend, and frees its place there.
-    pub(crate) fn leave_backend(&mut self) {
+    pub fn leave_backend(&mut self) {
         self.resends = 0;
         self.place.set(None);
     }
 
     /// Lets the next choice pass the target of an attempt.
-    pub(crate) fn mark_tried(&mut self, target: &AttemptTarget, outcome: AttemptOutcome) {
+    pub fn mark_tried(&mut self, target: &AttemptTarget, outcome: AttemptOutcome) {
         if self.pool.is_plain {
             let is_reached = self.is_connection_fault || !matches!(outcome, AttemptOutcome::NotSent(_));
             let has_timed_out = outcome == AttemptOutcome::Lost(Reason::UpstreamTimeout);
@@ -161,7 +161,7 @@ impl RoutedRequest<'_> {
     }
 
     /// Makes the backends candidates again whose failures this step has settled. No other function does that.
-    pub(crate) fn reset_tried(&mut self, step: Step) {
+    pub fn reset_tried(&mut self, step: Step) {
         match step {
             // The partition has other owners, or its owners have had time to recover.
             Step::Follow(_) | Step::Hold(_) => self.tried = TriedOwners::default(),

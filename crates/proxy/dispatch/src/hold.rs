@@ -79,7 +79,7 @@ impl Drop for HeldRequest {
 ///
 /// *Errors*: the reason for the client, if the request cannot be held, or its hold or its deadline expires.
 #[cold]
-pub(crate) async fn hold_request(
+pub async fn hold_request(
     dispatcher: &Dispatcher,
     request: &mut RoutedRequest<'_>,
     bytes: usize,

@@ -1,28 +1,15 @@
-//! Sends requests to the nodes of partitioned services, whatever the protocol of the requests.
+//! The pools of a worker and what each attempt does with them, whatever the protocol of the requests.
 //!
-//! On the path from gossip to the owner (docs/internals/architecture.md): the loop around steps 4 and 5. It reads the
-//! snapshot, asks `ringway-choice`, and lets the protocol forward.
+//! On the path from gossip to the owner (docs/internals/architecture.md): the state of steps 4 and 5. It reads the
+//! snapshot, asks `ringway-choice`, and records how each attempt ends.
 //!
-//! This crate chooses a node for each attempt, judges how the attempt ended, and repeats, holds or ends the request. It
-//! knows no protocol: a crate such as `ringway-proxy` reads requests, sends them to the chosen node, and responds.
-//!
-//! # What a protocol does
-//!
-//! ```text
-//!  read a request ▶ find its pool and partition ▶ RoutedRequest::open
-//!                                                        │
-//!                    ┌───────────────── dispatch ────────┴──────────────────────────┐
-//!                    │ choose ▶ Exchange::attempt: send, wait, record ▶ next_step    │ ▶ respond
-//!                    └──────▲────────────────────────────────────────────────┴──────┘
-//! ```
+//! `ringway-proxy` and `ringway-redis` share the pools, connections, metrics and the access log. The loop that sends an
+//! HTTP request is in `ringway-proxy`. It makes these calls:
 //!
 //! 1. It makes a [`RoutedRequest`] for a partition of a [`Pool`], and opens it.
-//! 2. It implements [`Exchange`] for its requests, and calls [`dispatch`]. `attempt` sends the request to the given node,
-//!    and tells [`record_answer`] or [`record_failure`] how that ended. [`within_limits`] applies the time limits.
-//! 3. It drops the [`RoutedRequest`] when the client has the response. Each request ends there.
-//!
-//! A protocol that cannot afford a future for each request calls [`choose()`] and [`record_answer`] itself, and
-//! [`dispatch()`] only for requests that failed.
+//! 2. For each attempt, it calls [`choose()`], sends the request [`within_limits`], and tells [`record_answer`] or
+//!    [`record_failure`] how that ended.
+//! 3. It drops the [`RoutedRequest`] when the client has the response.
 //!
 //! # Invariants
 //!
@@ -37,12 +24,10 @@
 //!
 //! # Where to start reading
 //!
-//! `attempts.rs` has the loop, `choose.rs` and `record.rs` what it calls for each attempt. `ringway-choice` has the pure
-//! rules behind both.
+//! `choose.rs` and `record.rs` have the two ends of an attempt. `ringway-choice` has the pure rules behind both.
 
 pub mod access_log;
 mod admission;
-pub mod attempts;
 pub mod busy;
 mod choose;
 pub mod debug_log;
@@ -59,14 +44,14 @@ pub mod metrics;
 pub mod nodes;
 mod own_address;
 mod owner_history;
-mod owner_wait;
+pub mod owner_wait;
 pub mod pool;
 pub mod protocol;
-mod queue;
+pub mod queue;
 mod ramp;
 mod recent;
 pub mod record;
-mod release;
+pub mod release;
 pub mod request;
 pub mod rooms;
 mod spread;
@@ -75,9 +60,9 @@ mod timer_pool;
 mod withdrawal;
 
 pub use admission::{AdmittedAttempt, RequestKind, admit};
-pub use attempts::{Exchange, Upload, Wait, dispatch};
 pub use busy::{BusyOptions, KNOWN_KEYS_MIN, OpenAtServer};
 pub use choose::{AttemptTarget, choose};
+pub use debug_log::Wait;
 pub use dispatcher::{Dispatcher, PublishedDispatch};
 pub use feed::MapFeed;
 pub use health::{Probe, SharedBackends};
@@ -95,4 +80,4 @@ pub use record::{
     record_open_answer,
 };
 pub use request::{NamedAffinity, PreferredServer, RequestLimits, RequestProgress, RoutedRequest};
-pub use time_limits::within_limits;
+pub use time_limits::{Upload, within_limits};

@@ -17,7 +17,7 @@ use crate::request::RoutedRequest;
 /// *Errors*: [`Reason::OwnerDown`] when the time is up, [`Reason::HoldFull`], and [`Reason::Deadline`] for a deadline that
 /// the client has set.
 #[cold]
-pub(crate) async fn await_owner(
+pub async fn await_owner(
     dispatcher: &Dispatcher,
     request: &mut RoutedRequest<'_>,
     bytes: usize,

@@ -47,7 +47,7 @@ pub(crate) struct BackendQueue {
 pub struct Place(Arc<BackendQueue>);
 
 /// A request in a line. Dropping it ends the wait, also if the client has left.
-pub(crate) struct Waiter {
+pub struct Waiter {
     node: Rc<Node>,
     queue: Arc<BackendQueue>,
     ticket: Ticket,
@@ -62,13 +62,16 @@ pub(crate) struct Waiter {
 }
 
 /// What a request gets at a backend that has just been full.
-pub(crate) enum Arrival {
+pub enum Arrival {
+    /// A place has become free meanwhile.
     Place(Place),
+    /// A position in the line of the request's key.
     Waiting(Box<Waiter>),
 }
 
 /// How a wait in a line ends.
-pub(crate) enum Turn {
+pub enum Turn {
+    /// The request may be sent.
     Place(Place),
     /// The request keeps its position if the choice is the same.
     ChooseAgain,
@@ -90,7 +93,7 @@ struct TimedWait<'p> {
 
 /// Takes a place at the target, unless the request has one from its wait or from a resent copy. `false`: the target is full.
 #[inline(never)]
-pub(crate) fn try_open(request: &mut RoutedRequest<'_>, target: &AttemptTarget) -> bool {
+pub fn try_open(request: &mut RoutedRequest<'_>, target: &AttemptTarget) -> bool {
     let queue = request.pool.queue_of(&target.node);
     if request.place.get_mut().is_none() && queue.change(FairQueue::try_open) {
         request.place.set(Some(Place(Arc::clone(queue))));
@@ -98,9 +101,9 @@ pub(crate) fn try_open(request: &mut RoutedRequest<'_>, target: &AttemptTarget) 
     request.place.get_mut().is_some()
 }
 
-/// Puts a request into the line of its key. `has_new_key`: see [`Exchange::has_new_key`](crate::Exchange::has_new_key).
+/// Puts a request into the line of its key. `has_new_key`: the proxy has made the key up.
 #[cold]
-pub(crate) fn arrive(
+pub fn arrive(
     dispatcher: &Dispatcher,
     request: &RoutedRequest<'_>,
     node: &Rc<Node>,
@@ -140,7 +143,7 @@ impl Waiter {
     /// Waits for a place, for [`RECHECK_PAUSE`] at most.
     ///
     /// *Errors*: the queue has refused the request.
-    pub(crate) async fn wait(&mut self, progress: &mut RequestProgress) -> Result<Turn, Reason> {
+    pub async fn wait(&mut self, progress: &mut RequestProgress) -> Result<Turn, Reason> {
         progress.has_waited = true;
         let timed = TimedWait { progress, since: Instant::now() };
         let turn = match timeout_at(self.until.min(timed.since + RECHECK_PAUSE), &mut self.place).await {
@@ -158,12 +161,12 @@ impl Waiter {
     }
 
     /// Whether the backend's listing or its ejection has changed during the wait.
-    pub(crate) fn has_backend_changed(&self, dispatcher: &Dispatcher, pool: &Pool) -> bool {
+    pub fn has_backend_changed(&self, dispatcher: &Dispatcher, pool: &Pool) -> bool {
         BackendState::of(dispatcher, pool, &self.node) != self.state_at_arrival
     }
 
     /// Whether the request would have a better [`Prospect`] at another backend.
-    pub(crate) fn is_better_off_at(&self, pool: &Pool, other: &Node) -> bool {
+    pub fn is_better_off_at(&self, pool: &Pool, other: &Node) -> bool {
         let prospect = |queue: &BackendQueue| queue.change(|rule| rule.prospect());
         prospect(pool.queue_of(other)) < prospect(&self.queue)
     }

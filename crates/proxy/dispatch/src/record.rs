@@ -176,7 +176,7 @@ pub fn record_failure(
 }
 
 /// Records what counts only if the request is not resent: an [`AttemptFailure::ConnectionFault`], and a failed path.
-pub(crate) fn record_end_of_resends(
+pub fn record_end_of_resends(
     dispatcher: &Dispatcher,
     request: &mut RoutedRequest<'_>,
     target: &AttemptTarget,

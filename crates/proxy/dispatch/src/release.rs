@@ -38,7 +38,7 @@ pub(crate) struct Release {
 /// Whether the request comes from a hold, and has not had its turn. A request that a node of the store has made wait finds
 /// the end of its hold by attempts, which have their own pauses. A queue sets the pace itself.
 #[inline]
-pub(crate) fn needs_turn(request: &RoutedRequest<'_>) -> bool {
+pub fn needs_turn(request: &RoutedRequest<'_>) -> bool {
     request.progress.held_since.is_some()
         && request.release.is_none()
         && !request.pool.has_queue
@@ -47,7 +47,7 @@ pub(crate) fn needs_turn(request: &RoutedRequest<'_>) -> bool {
 
 /// Waits until the server may get the request. The owner must be chosen again afterwards.
 #[cold]
-pub(crate) async fn wait_for_turn(request: &mut RoutedRequest<'_>, server: SocketAddr) {
+pub async fn wait_for_turn(request: &mut RoutedRequest<'_>, server: SocketAddr) {
     let held = request.progress.held_since.map_or(Duration::ZERO, |since| since.elapsed());
     let gate = request.pool.source.release_gates().of(server);
     request.release = Some(Box::new(gate.pass(held, request.deadline()).await));

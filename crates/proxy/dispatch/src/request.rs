@@ -202,7 +202,7 @@ pub struct RoutedRequest<'r> {
     pub other_pool: Option<PoolHealth>,
     pub(crate) failed_servers: Vec<FailedServer>,
     /// The request has no other way left, so it waits for a backend that is down.
-    pub(crate) awaits_redial: Cell<bool>,
+    pub awaits_redial: Cell<bool>,
     /// The last failure was that of an old connection or of one stream.
     pub(crate) is_connection_fault: bool,
     /// Number of resends within the last attempt.
@@ -226,7 +226,7 @@ pub struct RoutedRequest<'r> {
     pub retries: u32,
     /// In `claimed` ownership: number of attempts that failed because of a newer claim, counted from the last hold.
     /// In `derived` ownership: number of all refusals as misdirected.
-    pub(crate) misdirected_count: u32,
+    pub misdirected_count: u32,
     /// The request counts as one of its pool's open requests.
     is_open: bool,
 }
@@ -373,7 +373,8 @@ impl<'r> RoutedRequest<'r> {
         self.deadline().saturating_duration_since(clock::now())
     }
 
-    pub(crate) fn limit_time_left(&self, time: Duration) {
+    /// Lets the request end after this time at the latest.
+    pub fn limit_time_left(&self, time: Duration) {
         self.deadline.update(|at| at.min(clock::now() + time));
     }
 

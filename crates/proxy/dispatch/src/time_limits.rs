@@ -9,8 +9,21 @@ use ringway_choice::{HealthView, Reason};
 use ringway_net::out_of_line;
 use ringway_net::random::ordered;
 use ringway_topology::{Health, Map};
+use tokio::time::Instant;
 
-use crate::{AttemptTarget, Dispatcher, RoutedRequest, Upload, detour};
+use crate::{AttemptTarget, Dispatcher, RoutedRequest, detour};
+
+/// A request that may still be arriving while it is sent to a node.
+pub trait Upload {
+    /// Whether the request can be sent again from its start.
+    fn can_repeat(&self) -> bool;
+
+    /// Number of bytes that the request takes in memory.
+    fn held_bytes(&self) -> usize;
+
+    /// If the client was still sending the request lately, the time until which this delayed the node.
+    fn client_delay_until(&self) -> Option<Instant>;
+}
 
 /// How long an attempt waits for a response before it watches the map for a reason to give up. Most responses arrive
 /// much earlier, so the map need not be watched for them. A takeover takes much longer.

@@ -2,7 +2,7 @@
 //! library.
 //!
 //! On the path from gossip to the owner (docs/internals/architecture.md): steps 4 and 5 for HTTP. It finds the key of a
-//! request, and forwards each attempt that `ringway-dispatch` chooses.
+//! request, and sends the request to one chosen backend after another.
 //!
 //! # Entry points
 //!
@@ -16,9 +16,9 @@
 //!
 //! Proxies and routers take the cluster's map from a [`ClusterFeed`]. All of them count in [`metrics`].
 //!
-//! The crate `ringway-http` speaks HTTP and TLS, to clients and to nodes, and `ringway-dispatch` sends requests of any
-//! protocol from node to node. This crate opens no socket: it finds the key of an HTTP request, and knows what a node's
-//! response means.
+//! The crate `ringway-http` speaks HTTP and TLS, to clients and to nodes, and `ringway-dispatch` has the pools. This
+//! crate opens no socket: it finds the key of an HTTP request, sends the request from node to node, and knows what a
+//! node's response means.
 //!
 //! # Example
 //!
@@ -78,7 +78,7 @@
 //!
 //! # Where to start reading
 //!
-//! `serve_request` in `serve.rs` is the path of a request: find the key, call `ringway_dispatch::dispatch`, respond.
+//! `serve_request` in `serve.rs` is the path of a request: find the key, call `attempts::dispatch`, respond.
 //! `arrival.rs` finds the key, and `affinity.rs` the backend that may come before the key's owner.
 //! `exchange.rs` has a request's state between attempts, and `router_core.rs` a worker's.
 //! `docs/internals/request-path.md` describes the same path in prose.
@@ -87,6 +87,8 @@ pub mod access_log;
 mod affinity;
 mod arrival;
 mod attempt_report;
+mod attempts;
+mod forwarding;
 /// The body type of requests and responses.
 pub mod body {
     pub use ringway_http::body::{Body, BoxError, ClientHandle};

@@ -5,7 +5,6 @@ mod generated;
 mod interim;
 mod layers;
 mod long_bodies;
-mod other_protocol;
 mod tunnels;
 mod websockets;
 
