@@ -9,19 +9,23 @@ const READERS: [(Document, &str, &[&str]); 16] = [
     (
         NODE_CONTRACT,
         "write",
-        &["crates/proxy/proxy/src/headers/tests.rs", "crates/store/node/src/contract.rs"],
+        &["crates/proxy/proxy/src/screening/headers/tests.rs", "crates/store/node/src/contract.rs"],
     ),
     (
         NODE_CONTRACT,
         "read",
-        &["crates/proxy/proxy/src/headers/tests.rs", "crates/store/node/src/contract.rs"],
+        &["crates/proxy/proxy/src/screening/headers/tests.rs", "crates/store/node/src/contract.rs"],
     ),
-    (NODE_CONTRACT, "session", &["crates/proxy/proxy/src/session.rs", "crates/store/node/src/contract.rs"]),
+    (
+        NODE_CONTRACT,
+        "session",
+        &["crates/proxy/proxy/src/routing/session.rs", "crates/store/node/src/contract.rs"],
+    ),
     (
         NODE_CONTRACT,
         "answers",
         &[
-            "crates/proxy/proxy/src/headers/tests.rs",
+            "crates/proxy/proxy/src/screening/headers/tests.rs",
             "crates/store/node/src/contract.rs",
             "crates/store/node/tests/owners/data.rs",
             "crates/store/node/tests/owners/takeover.rs",

@@ -6,7 +6,7 @@
 //!
 //! # Entry points
 //!
-//! The data plane (`crates/proxy/proxy/src/attempts.rs`) calls them in this order for each attempt:
+//! The data plane (`crates/proxy/proxy/src/attempts/mod.rs`) calls them in this order for each attempt:
 //!
 //! 1. [`Chooser::choose`] chooses a backend. [`AdmissionControl`] says whether a storage node has time for the request.
 //! 2. [`next_step()`] judges the attempt's outcome: respond, retry, hold or fail. It builds on [`verdict()`].

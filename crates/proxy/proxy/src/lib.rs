@@ -79,97 +79,57 @@
 //! # Where to start reading
 //!
 //! `serve_request` in `serve.rs` is the path of a request: find the key, call `attempts::dispatch`, respond.
-//! `arrival.rs` finds the key, and `affinity.rs` the backend that may come before the key's owner.
+//! Each phase has a folder: `screening/`, `routing/`, `attempts/` and `response/`.
 //! `exchange.rs` has a request's state between attempts, and `router_core.rs` a worker's.
 //! `docs/internals/request-path.md` describes the same path in prose.
 
-pub mod access_log;
-mod affinity;
-mod arrival;
-mod attempt_report;
 mod attempts;
-mod forwarding;
 /// The body type of requests and responses.
 pub mod body {
     pub use ringway_http::body::{Body, BoxError, ClientHandle};
 
-    pub use crate::follow_body::{ROUTER_PATIENCE, follow_body, keep_until_end, wait_for_router};
+    pub use crate::response::follow_body::{ROUTER_PATIENCE, follow_body, keep_until_end, wait_for_router};
 }
-mod body_memory;
-pub mod claim;
 pub mod embed;
-pub mod error;
 mod exchange;
 mod failover;
-mod follow_body;
-mod forward;
-mod forward_http2;
-mod forward_multiplexed;
-mod forwarded;
-mod front_door;
-mod given_up;
 mod grpc;
-mod headers;
-pub mod hints;
-mod ids;
-pub mod key;
-mod key_body;
-mod large_value;
 pub mod layer;
 mod limits;
-mod match_index;
-mod matching;
 pub mod metrics;
 pub mod options;
-mod other_keys;
-mod other_server;
-mod pattern;
-mod percent;
 mod policy;
 mod protocol;
 mod proxy;
-mod reads;
-mod respond;
-mod rewrite;
-mod rooms;
+mod response;
 pub mod router;
 mod router_core;
-mod send;
+mod routing;
+mod screening;
 mod serve;
-mod session;
-mod sticky;
-mod table;
-pub mod template;
 #[cfg(test)]
 mod test_tls;
 mod tls_renewer;
 pub mod trace;
 
-pub use access_log::{AccessLog, AccessLogError, AccessLogFormat, AccessLogOptions, AccessLogOutput};
-pub use claim::Claim;
+pub use attempts::claim::Claim;
+pub use attempts::hints::ClaimHints;
+pub use attempts::{claim, hints};
 pub use embed::{EmbedError, EmbeddedBody, EmbeddedRouter, Stopped};
-pub use error::Problem;
 pub use failover::FailoverNeed;
-pub use front_door::{
-    AccessRule, Cors, Exemption, FixedAnswer, FrontDoor, GuardFlaw, GuardFlawKind, HeaderChange,
-    HeaderTemplate, HeaderTemplateError, RULES_MAX, RateLimit, RateLimitSubject, RequestMatch, RuleFlaw,
-    is_protected_header,
-};
-pub use headers::{ADDED_BYTES_MAX, check_head};
-pub use hints::ClaimHints;
-pub use key::{JsonPointer, KeyPattern, KeyPatternError};
-pub use matching::{RouteConditions, ValueCondition};
 pub use options::{
     FailureLimits, HeaderOptions, HoldOptions, KeyPart, KeySource, ProxyOptions, RouteError, RouteMatch,
     RouteOptions, RoutingOptions, UpstreamOptions,
 };
-pub use pattern::{Pattern, PatternError};
 pub use policy::RoutePolicy;
 pub use protocol::HttpPool;
 pub use proxy::{LoadAtBackend, Proxy, ProxyAdditions, ProxyReloader, ReloadError, StartError};
-pub use reads::ReadConsistency;
-pub use respond::COMPANION_REFUSAL;
-pub use rewrite::{PassedGuard, PathRewrite};
+pub use response::access_log::{
+    AccessLog, AccessLogError, AccessLogFormat, AccessLogOptions, AccessLogOutput,
+};
+pub use response::error::Problem;
+pub use response::respond::COMPANION_REFUSAL;
+pub use response::{access_log, error};
 pub use ringway_choice::queue::QueueOptions;
 pub use ringway_choice::spread::SpreadOptions;
 pub use ringway_choice::{BudgetOptions, OutlierOptions, Reason};
@@ -180,11 +140,23 @@ pub use ringway_http::client::Client;
 pub use ringway_http::fields::ADDED_FIELDS_MAX;
 pub use ringway_http::{edge, tls};
 pub use router::{ClusterFeed, Router, RouterError, Routers, UnansweredWrite};
-pub use session::{LogPosition, LogPositionError};
-pub use sticky::{SameSite, StickyCookie, StickySession};
-pub use table::{
+pub use routing::front_door::{
+    AccessRule, Cors, Exemption, FixedAnswer, FrontDoor, GuardFlaw, GuardFlawKind, HeaderChange,
+    HeaderTemplate, HeaderTemplateError, RULES_MAX, RateLimit, RateLimitSubject, RequestMatch, RuleFlaw,
+    is_protected_header,
+};
+pub use routing::key::{JsonPointer, KeyPattern, KeyPatternError};
+pub use routing::matching::{RouteConditions, ValueCondition};
+pub use routing::pattern::{Pattern, PatternError};
+pub use routing::reads::ReadConsistency;
+pub use routing::rewrite::{PassedGuard, PathRewrite};
+pub use routing::session::{LogPosition, LogPositionError};
+pub use routing::sticky::{SameSite, StickyCookie, StickySession};
+pub use routing::table::{
     Directory, DirectoryQuestion, DirectoryRow, HeldRow, PoolByKey, PoolExplanation, PoolPattern,
     PoolPatternError, TableOptions, TableSource, Unlisted,
 };
-pub use template::{HostPattern, PathTemplate, TemplateError};
+pub use routing::template::{HostPattern, PathTemplate, TemplateError};
+pub use routing::{key, template};
+pub use screening::headers::{ADDED_BYTES_MAX, check_head};
 pub use tls_renewer::TlsRenewer;

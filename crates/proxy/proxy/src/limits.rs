@@ -7,12 +7,12 @@ use ringway_dispatch::{PoolOptions, PublishedPool, RequestLimits, StreamTimeouts
 
 use crate::KeySource;
 use crate::options::{RoutingOptions, UpstreamOptions};
-use crate::other_server::OtherServerRules;
 use crate::policy::RoutePolicy;
-use crate::reads::ReadConsistency;
-use crate::rewrite::PathRewrite;
-use crate::sticky::RouteCookie;
-use crate::table::LimitsByKey;
+use crate::routing::other_server::OtherServerRules;
+use crate::routing::reads::ReadConsistency;
+use crate::routing::rewrite::PathRewrite;
+use crate::routing::sticky::RouteCookie;
+use crate::routing::table::LimitsByKey;
 
 pub(crate) use ringway_http::body::idle::UNLIMITED;
 

@@ -17,14 +17,14 @@ use ringway_http::tls::{CertificateName, HTTP2, NodeProtocol, UpstreamTls};
 use ringway_topology::{KEY_BYTES_MAX, ZoneName};
 use thiserror::Error;
 
-use crate::access_log::AccessLogOptions;
-use crate::front_door::{AccessRule, FrontDoor};
-use crate::key::{JsonPointer, KeyPattern};
 use crate::policy::RoutePolicy;
-pub use crate::reads::ReadConsistency;
-use crate::sticky::StickyCookie;
-use crate::table::TableOptions;
-use crate::template::{HostPattern, PathTemplate};
+use crate::response::access_log::AccessLogOptions;
+use crate::routing::front_door::{AccessRule, FrontDoor};
+use crate::routing::key::{JsonPointer, KeyPattern};
+pub use crate::routing::reads::ReadConsistency;
+use crate::routing::sticky::StickyCookie;
+use crate::routing::table::TableOptions;
+use crate::routing::template::{HostPattern, PathTemplate};
 
 /// Maximum number of routes of one proxy. Routes are tried one after the other.
 pub const ROUTES_MAX: usize = 1_024;

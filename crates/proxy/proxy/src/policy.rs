@@ -6,10 +6,10 @@ use http::StatusCode;
 use ringway_choice::spread::SpreadOptions;
 use ringway_dispatch::BusyOptions;
 
-use crate::front_door::FrontDoor;
-use crate::matching::RouteConditions;
-use crate::rewrite::PathRewrite;
-use crate::table::PoolByKey;
+use crate::routing::front_door::FrontDoor;
+use crate::routing::matching::RouteConditions;
+use crate::routing::rewrite::PathRewrite;
+use crate::routing::table::PoolByKey;
 
 /// The settings in which one route differs from the others.
 /// [`RoutingOptions::policies`](crate::RoutingOptions::policies) has them by route name.

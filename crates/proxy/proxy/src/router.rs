@@ -25,22 +25,22 @@ use ringway_topology::{Health, Map, SnapshotCell};
 use thiserror::Error;
 use tokio::sync::watch;
 
-use crate::access_log::{AccessLog, AccessLogError, AccessLogLine, HttpAccessLog};
-use crate::arrival::RequestOrigin;
-use crate::body_memory::SharedBodyMemory;
-use crate::error::Problem;
-use crate::front_door::{self, Visit};
-use crate::headers::Identity;
-use crate::hints::ClaimHints;
-use crate::ids::RequestIds;
-use crate::key::RoutingHead;
-use crate::large_value::is_replicated_store;
+use crate::attempts::hints::ClaimHints;
 use crate::layer::LayerFactory;
 use crate::limits::longest_attempt;
-use crate::matching;
 use crate::metrics::WorkerMetrics;
 use crate::options::{RouteError, RoutingOptions};
+use crate::response::access_log::{AccessLog, AccessLogError, AccessLogLine, HttpAccessLog};
+use crate::response::error::Problem;
 use crate::router_core::{PublishedOptions, RouterCore, WorkerResources};
+use crate::routing::arrival::RequestOrigin;
+use crate::routing::body_memory::SharedBodyMemory;
+use crate::routing::front_door::{self, Visit};
+use crate::routing::key::RoutingHead;
+use crate::routing::large_value::is_replicated_store;
+use crate::routing::matching;
+use crate::screening::headers::Identity;
+use crate::screening::ids::RequestIds;
 use crate::serve::serve_request;
 
 /// The cluster as a router sees it: the map, and the queue for claims that nodes name.

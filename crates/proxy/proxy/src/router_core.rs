@@ -15,21 +15,21 @@ use ringway_http::tls::HTTP1;
 use ringway_http::upstream::{PoolLimits, TunnelCapacity};
 use tokio::time::Instant;
 
-use crate::access_log::HttpAccessLog;
-use crate::body_memory::SharedBodyMemory;
 use crate::exchange::RequestFacts;
-use crate::front_door::{AccessControl, FrontDoor};
-use crate::headers::{self, Identity};
-use crate::ids::RequestIds;
 use crate::layer::WorkerLayer;
 use crate::limits::RouteLimits;
-use crate::matching::Routes;
 use crate::metrics::RouteMetrics;
 use crate::metrics::worker::RouteCells;
 use crate::options::{RouteOptions, RoutingOptions, UpstreamOptions};
-use crate::rooms::{Follower, LongConnection};
+use crate::response::access_log::HttpAccessLog;
+use crate::response::rooms::{Follower, LongConnection};
 use crate::router::RouterWorker;
-use crate::table::WorkerTable;
+use crate::routing::body_memory::SharedBodyMemory;
+use crate::routing::front_door::{AccessControl, FrontDoor};
+use crate::routing::matching::Routes;
+use crate::routing::table::WorkerTable;
+use crate::screening::headers::{self, Identity};
+use crate::screening::ids::RequestIds;
 
 /// Shortest and longest pause between two searches for stale pooled connections, whatever `upstream.idle_timeout` is.
 const SWEEP_PAUSE_MIN: Duration = Duration::from_millis(100);

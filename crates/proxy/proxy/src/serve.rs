@@ -11,14 +11,15 @@ use ringway_http::body::Body;
 use ringway_http::edge::ConnectionInfo;
 use ringway_http::{out_of_line, task_yield};
 
-use crate::arrival::{Arrival, Opening, RequestOrigin};
 use crate::attempts::dispatch;
+use crate::attempts::forwarding::Forwarding;
 use crate::exchange::Exchange;
-use crate::forwarding::Forwarding;
-use crate::headers::ScreeningResult;
 use crate::layer::serve_in_layer;
 use crate::router_core::RouterCore;
-use crate::{key_body, large_value, other_server, table, trace};
+use crate::routing::arrival::{Arrival, Opening, RequestOrigin};
+use crate::routing::{key_body, large_value, other_server, table};
+use crate::screening::headers::ScreeningResult;
+use crate::trace;
 
 /// Longest wait for the end of a body of unknown length, so that the body can be sent with its length. A small body
 /// arrives much sooner. A longer upload is delayed by at most this time.

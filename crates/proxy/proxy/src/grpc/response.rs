@@ -22,7 +22,7 @@ use super::tally::Tally;
 use crate::exchange::Exchange;
 use crate::limits::UNLIMITED;
 use crate::router_core::RouterCore;
-use crate::table::{OpenRequest, keep_open_until_end};
+use crate::routing::table::{OpenRequest, keep_open_until_end};
 
 /// Follows the response to a call until its status, and counts the call then.
 #[inline(never)]

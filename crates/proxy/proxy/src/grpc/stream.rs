@@ -13,10 +13,10 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use super::messages::MessageCursor;
 use crate::exchange::Exchange;
-use crate::respond::DEAD_NODE_SILENCE_MAX;
-use crate::rooms::{self, LongConnection, MOVE_SPREAD};
+use crate::response::respond::DEAD_NODE_SILENCE_MAX;
+use crate::response::rooms::{self, LongConnection, MOVE_SPREAD};
 use crate::router_core::RouterCore;
-use crate::table::OpenRequest;
+use crate::routing::table::OpenRequest;
 
 /// How long a move waits for the end of a message, and for the end of a response that has just begun.
 const GRACE: Duration = Duration::from_millis(500);

@@ -8,7 +8,7 @@ use ringway_choice::reason::advice::{GRPC_CODES, INCOMPLETE_RESPONSE};
 use ringway_http::clock;
 
 use super::status::CallEnd;
-use crate::attempt_report::AttemptReport;
+use crate::attempts::attempt_report::AttemptReport;
 use crate::exchange::Exchange;
 use crate::metrics::{MethodClass, RouteMetrics, StatusClass};
 use crate::router_core::RouterCore;

@@ -17,8 +17,8 @@ use tokio::time::Instant;
 use super::BoxError;
 use crate::exchange::RequestFacts;
 use crate::grpc::Code;
-use crate::ids::TraceId;
 use crate::metrics::{LayerFailure, StatusClass};
+use crate::screening::ids::TraceId;
 use crate::trace::Trace;
 
 /// A request that a layer has passed to the router.

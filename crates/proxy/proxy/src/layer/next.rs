@@ -18,9 +18,9 @@ use super::body::{BodyKind, GuardedBody};
 use super::call::{CallResponse, LayerCall, LayerFault};
 use super::worker::{ClientRequest, WorkerLayer};
 use super::{Body, BoxError, ClientCertificate, ClientInfo, heads};
-use crate::arrival::RequestOrigin;
-use crate::error::Problem;
 use crate::grpc::Code;
+use crate::response::error::Problem;
+use crate::routing::arrival::RequestOrigin;
 use crate::serve::serve_request;
 
 const NO_CLIENT: &str = "a task of the layer has sent a request without the extension `ClientInfo`; copy it from the \

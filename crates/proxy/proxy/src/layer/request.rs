@@ -24,16 +24,16 @@ use super::next::CallNumber;
 use super::service::ResponseFuture;
 use super::worker::{ClientRequest, WorkerLayer};
 use super::{Body, ClientFacts, ClientInfo};
-use crate::access_log::AccessLogLine;
 use crate::exchange::RequestFacts;
-use crate::front_door::Visit;
 use crate::grpc::Code;
-use crate::headers::HeaderFindings;
-use crate::ids::TraceId;
-use crate::key::RoutingHead;
-use crate::matching;
 use crate::metrics::StatusClass;
+use crate::response::access_log::AccessLogLine;
 use crate::router_core::RouterCore;
+use crate::routing::front_door::Visit;
+use crate::routing::key::RoutingHead;
+use crate::routing::matching;
+use crate::screening::headers::HeaderFindings;
+use crate::screening::ids::TraceId;
 
 const NO_TUNNEL: &str =
     "the layer has responded with an interim status, and no backend has switched protocols";

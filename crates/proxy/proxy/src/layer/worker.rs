@@ -13,10 +13,10 @@ use super::call::{LayerCall, LayerFault, catch_panic};
 use super::heads::ClientHead;
 use super::service::AnyService;
 use super::{Body, ClientInfo, Next};
-use crate::ids::TraceId;
 use crate::metrics::StatusClass;
 use crate::router::RouterWorker;
 use crate::router_core::RouterCore;
+use crate::screening::ids::TraceId;
 
 /// Maximum number of calls that a request remembers. The response of an earlier call counts as the layer's own.
 const CALLS_MAX: usize = 16;

@@ -21,10 +21,10 @@ use ringway_topology::{
 };
 
 use super::*;
-use crate::access_log::{AccessLogFormat, AccessLogOptions, AccessLogOutput};
-use crate::hints::ClaimHints;
+use crate::attempts::hints::ClaimHints;
 use crate::options::{KeySource, RouteOptions, RoutingOptions};
 use crate::policy::RoutePolicy;
+use crate::response::access_log::{AccessLogFormat, AccessLogOptions, AccessLogOutput};
 
 /// A node that responds 200 to every request and sends what it received to the returned channel.
 fn node() -> (SocketAddr, mpsc::Receiver<String>) {

@@ -40,7 +40,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::claim::Claim;
+use crate::attempts::claim::Claim;
 use crate::options::{KeySource, RoutingOptions};
 use crate::router::Router;
 use crate::{BoxError, EmbeddedRouter};

@@ -4,7 +4,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use ringway_http::http1::unparsed_head::{self, FieldLines};
 use ringway_http::random;
 
-use crate::ids::hex;
+use crate::screening::ids::hex;
 
 pub(super) const TRACEPARENT: &str = "traceparent";
 pub(super) const TRACESTATE: &str = "tracestate";

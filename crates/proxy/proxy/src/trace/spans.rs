@@ -20,8 +20,8 @@ use super::context::SpanContext;
 use super::otlp::{Span, SpanKind};
 use super::{SpanQueue, Trace};
 use crate::exchange::{Exchange, RequestFacts};
-use crate::follow_body::follow_body;
 use crate::grpc::{Call, Code, Deadline, ENDED_BY_PROXY, MESSAGE, MOVED};
+use crate::response::follow_body::follow_body;
 use crate::router_core::RouterCore;
 
 const KNOWN_METHODS: [&str; 10] =

@@ -18,7 +18,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::LocalSet;
 
 use super::super::*;
-use crate::hints::ClaimHints;
+use crate::attempts::hints::ClaimHints;
 use crate::metrics::Metrics;
 use crate::options::{RouteOptions, RoutingOptions};
 use crate::router::{ClusterFeed, Router, Routers};

@@ -7,9 +7,9 @@ use tokio::task::{JoinHandle, spawn_local};
 
 use super::harness::*;
 use super::*;
-use crate::body_memory::WAITING_STREAMS_MAX;
 use crate::options::KEPT_VALUE_BYTES_MAX;
 use crate::router::Routers;
+use crate::routing::body_memory::WAITING_STREAMS_MAX;
 
 const MEMORY: usize = 1 << 20;
 const LARGE: usize = 100_000;

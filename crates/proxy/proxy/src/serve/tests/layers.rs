@@ -150,7 +150,7 @@ fn request_with_two_calls_counts_once_with_the_status_that_its_client_gets() {
                 pass(Request::get("/kv/permission").body(layer::Body::empty())?, next.clone()).await?;
             assert_eq!(permission.into_body().collect().await?.to_bytes(), "ok");
             let mut response = pass(request, next).await?;
-            *response.status_mut() = StatusCode::GONE;
+            *response.status_mut() = http::StatusCode::GONE;
             Ok(response)
         });
         let proxy = proxy.await;

@@ -2,7 +2,7 @@
 
 use super::keyless::owned_by;
 use super::*;
-use crate::sticky::{SameSite, StickyCookie};
+use crate::routing::sticky::{SameSite, StickyCookie};
 
 const COOKIE: &str = "visit";
 

@@ -21,9 +21,9 @@ use tokio::time::Instant;
 
 use super::harness::*;
 use super::*;
-use crate::forward::{AttemptState, forward};
-use crate::headers::{self, AttemptHeaders, AttemptRequest};
+use crate::attempts::forward::{AttemptState, forward};
 use crate::options::{RoutingOptions, UpstreamOptions};
+use crate::screening::headers::{self, AttemptHeaders, AttemptRequest};
 
 /// A request without fields of the router.
 fn plain_request(parts: &http::request::Parts, body: AttemptBody) -> AttemptRequest<'_> {
@@ -72,7 +72,7 @@ impl Side {
     async fn attempt_once(
         &self,
         request: Request<Body>,
-    ) -> (Result<Response<UpstreamBody>, AttemptFailure>, bool) {
+    ) -> (Result<Response<ringway_http::upstream::UpstreamBody>, AttemptFailure>, bool) {
         let (mut parts, body) = request.into_parts();
         if !parts.headers.contains_key("content-length") {
             headers::frame_body(&mut parts.headers, &parts.method, false, &body);
