@@ -10,7 +10,7 @@ use ringway_topology::{Health, Map, NodeEntry, Phase};
 use serde::{Deserialize, Serialize};
 
 use crate::answer::AdminRefusal;
-use crate::api::{CompanionView, MapView};
+use crate::api::{CompanionView, MapView, NodeHealth, NodePhase};
 use crate::routes::AdminPage;
 use crate::{AdminSources, AdminState, pools, text};
 
@@ -101,7 +101,7 @@ pub(super) fn companions(view: &ClusterView) -> BTreeMap<String, CompanionView> 
     let companion = |server: &AnnouncedServer| CompanionView {
         state: server.companion.map_or("unknown", text::state).to_owned(),
         address: server.record.server.address.to_string(),
-        phase: server.phase().to_string(),
+        phase: server.phase().into(),
         will_return: server.order.as_ref().is_some_and(servers::ends_with_return),
     };
     let shown = view.servers.iter().flatten().filter(|server| server.is_listed() || server.has_companion());
@@ -115,7 +115,8 @@ pub(crate) fn findings(view: &ClusterView, map: &MapView) -> Vec<Finding> {
     let has_any_companion = all.iter().any(AnnouncedServer::has_companion);
     let finding = |server: &AnnouncedServer| {
         let id = server.id();
-        let is_up = || map.nodes.iter().any(|node| node.id == id.as_str() && node.health == "alive");
+        let is_up =
+            || map.nodes.iter().any(|node| node.id == id.as_str() && node.health == NodeHealth::Alive);
         let (code, fault, remedy) = match (server.is_listed(), server.has_companion()) {
             (true, false) if has_any_companion && is_up() && server.phase() == OrderPhase::Active => (
                 Code::CompanionDown,
@@ -159,10 +160,13 @@ pub(crate) fn suspended_eviction(view: &ClusterView, group: &ClusterView) -> Opt
 
 /// The finding about a pool whose servers are all drained or evicted. See [`servers::fall_back`].
 pub(crate) fn no_active_server(view: &ClusterView, map: &MapView) -> Option<Finding> {
-    if view.servers.is_none() || map.nodes.is_empty() || map.nodes.iter().any(|it| it.phase == "active") {
+    if view.servers.is_none()
+        || map.nodes.is_empty()
+        || map.nodes.iter().any(|it| it.phase == NodePhase::Active)
+    {
         return None;
     }
-    let running = || map.nodes.iter().filter(|node| node.health == "alive");
+    let running = || map.nodes.iter().filter(|node| node.health == NodeHealth::Alive);
     let activation = running().next().map(|it| format!(", or end a drain: `ringway activate {}`", it.id));
     let remedy = format!("start a backend{}", activation.unwrap_or_default());
     let in_use = names(running().filter(|node| node.owned > 0).map(|node| node.id.as_str()));

@@ -11,6 +11,7 @@ use super::answer::AdminRefusal;
 use super::desired::{is_alive_or_suspect, order_for, phase_of, weight_to_repeat};
 use super::routes::{DemoVerb, OrderVerb};
 use super::{AdminSources, announced, stores};
+use crate::api::{NodeHealth, NodePhase};
 use crate::plan::parse_name;
 use crate::text;
 
@@ -19,8 +20,8 @@ use crate::text;
 pub struct OrderView {
     /// The node's id.
     pub node: String,
-    /// The ordered phase: `active`, `leaving` or `evicted`.
-    pub phase: String,
+    /// The ordered phase.
+    pub phase: NodePhase,
     /// The ordered weight, if the order sets one.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub weight: Option<u32>,
@@ -28,7 +29,7 @@ pub struct OrderView {
     pub owned: u64,
     /// The node's health: `alive`, `suspect`, `dead`, `left` or `unknown`.
     #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub health: Option<String>,
+    pub health: Option<NodeHealth>,
     /// The cluster has `derived` ownership: the node's keys get other owners at once, and their values are not copied.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub is_without_data: bool,
@@ -95,10 +96,10 @@ pub(super) async fn spread_order(
         || sources.view().backends.iter().any(|list| list.owner_changes == OwnerChanges::ByCommit);
     let view = OrderView {
         node: node.to_string(),
-        phase: phase.to_string(),
+        phase: (*phase).into(),
         weight: weight.map(|weight| weight.get()),
         owned: owned(map, node),
-        health: map.node_by_id(node).map(|(_, node)| text::health(node.health).to_owned()),
+        health: map.node_by_id(node).map(|(_, node)| node.health.into()),
         is_without_data: map.settings().ownership == Ownership::Derived && !is_store,
         is_announced: sources.view().servers.is_some(),
         needs_commit: waits_for_commits && !is_store,
@@ -260,10 +261,7 @@ impl OrderTarget<'_> {
         if !is_alive_or_suspect(self.node) {
             return Err(AdminRefusal::conflict(
                 "not_alive",
-                format!(
-                    "{id} {}: it cannot hand anything over",
-                    text::state_of(text::health(self.node.health))
-                ),
+                format!("{id} {}: it cannot hand anything over", text::state_of(self.node.health.into())),
                 format!("start it again and drain it then, or remove it for good with `ringway evict {id}`"),
             ));
         }
@@ -301,10 +299,7 @@ impl OrderTarget<'_> {
         if is_alive_or_suspect(self.node) {
             return Err(AdminRefusal::conflict(
                 "alive",
-                format!(
-                    "{id} {}: an eviction is for a dead node",
-                    text::state_of(text::health(self.node.health))
-                ),
+                format!("{id} {}: an eviction is for a dead node", text::state_of(self.node.health.into())),
                 format!(
                     "move its partitions away with `ringway drain {id}`, or stop the node and evict it then"
                 ),

@@ -5,7 +5,7 @@ use ringway_control::{ClusterView, StoreRecord};
 use ringway_proxy::metrics::{Metric, Series};
 use ringway_reason::finding::{Code, Finding, Subject};
 
-use crate::api::{StoreView, StoresView};
+use crate::api::{NodePhase, StoreView, StoresView};
 use crate::control_metrics::ObservedList;
 use crate::text::printable;
 
@@ -57,7 +57,7 @@ pub(crate) fn view(cluster: &ClusterView) -> Option<StoresView> {
             (true, true) => "serving",
         }
         .to_owned(),
-        phase: member.server.phase().to_string(),
+        phase: member.server.phase().into(),
         weight: member.server.backend().weight.get(),
         partitions: member.report.partitions,
         partitions_to_move: member.report.partitions_to_move,
@@ -163,7 +163,7 @@ fn of_store(store: &StoreView, member: &PoolMember<'_>, view: &StoresView) -> Op
     }
     let step = store.warning_before_stop().unwrap_or("stop its companion");
     let remedy = format!("{step}; `ringway activate {name}` takes the drain back");
-    (store.phase == "leaving" && store.is_empty)
+    (store.phase == NodePhase::Leaving && store.is_empty)
         .then(|| Finding::warning(Code::Drained, subject, format!("{name} is drained and empty"), remedy))
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::api::NodeHealth;
 use ringway_control::MemberKind;
 use ringway_control::ownership::{MovePhase, Role};
 use ringway_gossip::State;
@@ -9,20 +10,14 @@ use ringway_topology::{Health, Phase};
 
 /// A node's health.
 pub fn health(health: Health) -> &'static str {
-    match health {
-        Health::Alive => "alive",
-        Health::Suspect => "suspect",
-        Health::Dead => "dead",
-        Health::Left => "left",
-        Health::Unknown => "unknown",
-    }
+    NodeHealth::from(health).as_str()
 }
 
 /// A node's health, as it is in JSON, as the end of a sentence about the node.
-pub fn state_of(health: &str) -> String {
+pub fn state_of(health: NodeHealth) -> String {
     match health {
-        "left" => "has stopped".to_owned(),
-        "unknown" => "has not been seen yet".to_owned(),
+        NodeHealth::Left => "has stopped".to_owned(),
+        NodeHealth::Unknown => "has not been seen yet".to_owned(),
         health => format!("is {health}"),
     }
 }

@@ -99,8 +99,8 @@ pub(super) fn map(
                 store: node.store.to_string(),
                 impaired: impairment(view, &node.id).map(|what| what.as_str().to_owned()),
                 data: node.data.to_string(),
-                phase: desired::phase_of(view, node).to_string(),
-                health: text::health(node.health).to_owned(),
+                phase: desired::phase_of(view, node).into(),
+                health: node.health.into(),
                 primaries,
                 owned,
             })

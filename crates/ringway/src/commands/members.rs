@@ -86,7 +86,7 @@ fn announced(members: &[MemberView], list: &BackendsView) -> String {
             member.map_or(("-", "-".to_owned()), |it| (&it.state, format!("{:.0} s", it.since_seconds)));
         let problem = list.failing.get(id).map_or("-", String::as_str);
         let state = with_warming(state, list.warming.get(id));
-        [id, &companion.address, &companion.phase, &state, &since, &companion.state, problem]
+        [id, &companion.address, companion.phase.as_str(), &state, &since, &companion.state, problem]
             .map(str::to_owned)
     };
     let header = ["backend", "address", "phase", "state", "for", "companion", "problem"];

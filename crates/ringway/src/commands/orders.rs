@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use ringway_admin::api::{MapView, MembersView};
+use ringway_admin::api::{MapView, MembersView, NodeHealth, NodePhase};
 use ringway_admin::client::{AdminClient, TIMEOUT};
 use ringway_admin::{EvictedView, OrderVerb, OrderView, PauseView};
 
@@ -66,8 +66,8 @@ async fn order_under_way(
     id: &str,
 ) -> Result<Option<OrderView>, Failure> {
     let phase = match verb {
-        OrderVerb::Drain => "leaving",
-        OrderVerb::Evict => "evicted",
+        OrderVerb::Drain => NodePhase::Leaving,
+        OrderVerb::Evict => NodePhase::Evicted,
         OrderVerb::Activate => return Ok(None),
     };
     let map: MapView = admin.get("/v1/map").await?;
@@ -129,7 +129,7 @@ fn order_text(verb: OrderVerb, order: &OrderView, is_waiting: bool) -> String {
         OrderVerb::Evict => {
             format!("{node} is evicted: its {owned} partitions are copied to other nodes{follow_hint}\n")
         }
-        OrderVerb::Activate if is_not_running(health.as_deref()) => format!(
+        OrderVerb::Activate if is_not_running(*health) => format!(
             "{node} is active again, but does not run: start it (`ringway kv FILE`, in a demo `ringway demo start \
              {node}`), and partitions move back to it\n"
         ),
@@ -138,8 +138,8 @@ fn order_text(verb: OrderVerb, order: &OrderView, is_waiting: bool) -> String {
 }
 
 /// Whether a node with this health is not running.
-fn is_not_running(health: Option<&str>) -> bool {
-    matches!(health, Some("dead" | "left" | "unknown"))
+fn is_not_running(health: Option<NodeHealth>) -> bool {
+    matches!(health, Some(NodeHealth::Dead | NodeHealth::Left | NodeHealth::Unknown))
 }
 
 /// Pauses moves, or resumes them.

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use ringway_admin::api::{AwaitedView, MapView, MembersView, NodeView, WaitingView};
+use ringway_admin::api::{AwaitedView, MapView, MembersView, NodeHealth, NodePhase, NodeView, WaitingView};
 use ringway_admin::client::AdminClient;
 use ringway_admin::reports::fetch_reports;
 use ringway_admin::text;
@@ -77,7 +77,7 @@ impl Goal {
     }
 
     fn closing_line(&self) -> &'static str {
-        if self.orders.iter().any(|order| order.is_announced && order.phase == "leaving") {
+        if self.orders.iter().any(|order| order.is_announced && order.phase == NodePhase::Leaving) {
             "the keys have new owners; their values have stayed, because the companion runs without --store"
         } else {
             "done"
@@ -86,15 +86,14 @@ impl Goal {
 
     /// Whether a node has another phase than ordered. Later orders have this effect.
     fn is_overridden(&self, map: &MapView) -> bool {
-        let phase = |order: &OrderView| {
-            map.nodes.iter().find(|node| node.id == order.node).map(|node| node.phase.as_str())
-        };
+        let phase =
+            |order: &OrderView| map.nodes.iter().find(|node| node.id == order.node).map(|node| node.phase);
         self.orders.iter().any(|order| phase(order).is_some_and(|phase| phase != order.phase))
     }
 
     /// Whether the goal requires the node to shut down, and the node is still running.
     fn is_still_running(&self, map: &MapView) -> bool {
-        let is_running = |node: &NodeView| matches!(node.health.as_str(), "alive" | "suspect");
+        let is_running = |node: &NodeView| matches!(node.health, NodeHealth::Alive | NodeHealth::Suspect);
         let node = self.drained_node.as_ref().and_then(|id| map.nodes.iter().find(|node| node.id == *id));
         self.waits_for_exit && node.is_some_and(is_running)
     }

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use ringway_admin::api::{
     BackendsView, CauseView, ClaimsView, FindingView, HereView, Level, MapView, MembersView, MoveRow,
-    NodeView, OldProcessView, PoolView, PoolsView, TableView, WaitingView, ZoneTrafficView,
+    NodeHealth, NodePhase, NodeView, OldProcessView, PoolView, PoolsView, TableView, WaitingView,
+    ZoneTrafficView,
 };
 use ringway_admin::client::AdminClient;
 use ringway_admin::diagnosis::{Facts, NodeFacts, causes, diagnose};
@@ -358,7 +359,11 @@ fn render_zone_traffic(
 
 /// A node's health, and its phase unless it is `active`.
 fn state(node: &NodeView) -> String {
-    if node.phase == "active" { node.health.clone() } else { format!("{}, {}", node.health, node.phase) }
+    if node.phase == NodePhase::Active {
+        node.health.to_string()
+    } else {
+        format!("{}, {}", node.health, node.phase)
+    }
 }
 
 /// Ordinary servers. The digest lets operators compare proxies.
@@ -447,7 +452,7 @@ fn render_backends(backends: &BackendsView, map: &MapView) -> String {
         out.push_str(&format!("{id} is missing from the list and keeps its keys for a while\n"));
     }
     for (id, problem) in failing {
-        let is_stopped = map.nodes.iter().any(|node| node.health == "left" && node.id == *id);
+        let is_stopped = map.nodes.iter().any(|node| node.health == NodeHealth::Left && node.id == *id);
         let state = if is_stopped { "gets no requests" } else { "fails its health check" };
         out.push_str(&format!("{id} {state}: {problem}\n"));
     }

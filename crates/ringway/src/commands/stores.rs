@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ringway_admin::OrderView;
-use ringway_admin::api::{StoreView, StoresView};
+use ringway_admin::api::{NodePhase, StoreView, StoresView};
 use ringway_admin::client::AdminClient;
 use ringway_admin::text::{bytes, table};
 use ringway_member::clock::Clock;
@@ -75,14 +75,14 @@ pub(super) async fn wait_for(
 /// A store that is gone is not in the view.
 fn is_in_force(order: &OrderView, view: &StoresView) -> bool {
     let Some(store) = view.stores.iter().find(|store| store.name == order.node) else { return true };
-    order.phase != "evicted"
+    order.phase != NodePhase::Evicted
         && store.phase == order.phase
         && order.weight.is_none_or(|weight| weight == store.weight)
 }
 
 fn end(orders: &[OrderView], view: &StoresView) -> Option<String> {
     match orders {
-        [drain] if drain.phase == "leaving" => {
+        [drain] if drain.phase == NodePhase::Leaving => {
             match view.stores.iter().find(|store| store.name == drain.node) {
                 Some(store) => store.is_empty.then(|| match store.warning_before_stop() {
                     Some(warning) => format!("{} owns no value; {warning}", store.name),

@@ -4,6 +4,7 @@
 mod brief;
 mod disk;
 mod findings;
+mod node_state;
 mod pools;
 mod stores;
 
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 pub use self::brief::{BriefExplanation, BriefOwner};
 pub use self::disk::{CompactedView, CompactionOrder, DiskView};
 pub use self::findings::{CauseView, FindingView, Level, ProtocolView};
+pub use self::node_state::{NodeHealth, NodePhase};
 pub use self::pools::{
     KeyDecoding, KeyReadingView, LookupView, MissingPoolView, OldProcessView, PlaceView, PoolExplanationView,
     PoolView, PoolsView, RowView, TableRowsView, TableView, UnlistedView,
@@ -253,10 +255,10 @@ pub struct NodeView {
     pub impaired: Option<String>,
     /// The address of the node's data listener.
     pub data: String,
-    /// `active`, `leaving` or `evicted`.
-    pub phase: String,
-    /// `alive`, `suspect`, `dead`, `left` or `unknown`.
-    pub health: String,
+    /// Whether the node is meant to own partitions.
+    pub phase: NodePhase,
+    /// Whether the node runs.
+    pub health: NodeHealth,
     /// The number of partitions that the node leads.
     pub primaries: u64,
     /// The number of partitions that the node owns as primary or replica.
@@ -597,8 +599,8 @@ pub struct CompanionView {
     pub state: String,
     /// The announced address of the server.
     pub address: String,
-    /// The server's phase: `active`, `leaving` or `evicted`.
-    pub phase: String,
+    /// The server's phase.
+    pub phase: NodePhase,
     /// The server is out by `--leave` or `--evict-after`, and takes its keys back at its next start.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub will_return: bool,

@@ -1,5 +1,6 @@
 //! The response of `/v1/stores`.
 
+use crate::api::NodePhase;
 use serde::{Deserialize, Serialize};
 
 /// A pool whose companions move the values.
@@ -20,8 +21,8 @@ pub struct StoreView {
     pub name: String,
     /// `serving`, `waiting` or `down`.
     pub state: String,
-    /// `active`, `leaving` or `evicted`.
-    pub phase: String,
+    /// Whether the store is meant to own partitions.
+    pub phase: NodePhase,
     /// The weight in the placement.
     pub weight: u32,
     /// The partitions that it owns.

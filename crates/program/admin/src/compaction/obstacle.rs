@@ -7,7 +7,7 @@ use std::fmt;
 
 use ringway_control::Impairment;
 
-use crate::api::{HereView, MapView, NodeView};
+use crate::api::{HereView, MapView, NodeHealth, NodeView};
 use crate::reports::NodeReports;
 
 /// The least number of copies with which a partition has a quorum without one of its owners.
@@ -83,7 +83,7 @@ pub(super) fn find_obstacle(step: Step, me: &str, map: &MapView, reports: &NodeR
 
 fn unavailable(node: &NodeView) -> Option<Obstacle> {
     let why = match node.impaired.as_deref().and_then(Impairment::named) {
-        _ if node.health != "alive" => format!("it is {}", node.health),
+        _ if node.health != NodeHealth::Alive => format!("it is {}", node.health),
         Some(Impairment::DiskFull) => return Some(Obstacle::Full(node.id.clone())),
         Some(fault @ Impairment::StoreFails) => fault.words().0.to_owned(),
         _ => return None,

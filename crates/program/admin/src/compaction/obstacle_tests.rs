@@ -3,7 +3,7 @@
 use ringway_base::Rng;
 
 use super::*;
-use crate::api::{DiskView, ServiceView, WaitingView};
+use crate::api::{DiskView, NodeHealth, ServiceView, WaitingView};
 use crate::diagnosis::tests::{map, node};
 
 const NODES: [&str; 4] = ["n1", "n2", "n3", "n4"];
@@ -44,7 +44,8 @@ fn add_fault(rng: &mut Rng, map: &mut MapView, reports: &mut NodeReports) -> &'s
             "a missing copy"
         }
         3 => {
-            map.nodes[other].health = ["suspect", "dead", "left"][rng.below(3) as usize].to_owned();
+            map.nodes[other].health =
+                [NodeHealth::Suspect, NodeHealth::Dead, NodeHealth::Left][rng.below(3) as usize];
             "a node is down"
         }
         4 => {

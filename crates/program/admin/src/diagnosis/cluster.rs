@@ -7,7 +7,10 @@ use ringway_reason::finding::{Code, Finding, Subject};
 
 use super::NodeFacts;
 use super::disk_space::{MAKE_SPACE, low_disks};
-use crate::api::{BackendsView, ClaimsView, HeldBackView, MapView, MembersView, NodeView, ServiceView};
+use crate::api::{
+    BackendsView, ClaimsView, HeldBackView, MapView, MembersView, NodeHealth, NodePhase, NodeView,
+    ServiceView,
+};
 use crate::reports::NodeReports;
 use crate::text;
 
@@ -58,7 +61,7 @@ pub(super) fn service_findings(members: &MembersView, map: &MapView) -> Vec<Find
 }
 
 fn ignored_health(members: &MembersView, map: &MapView) -> Finding {
-    let dead = map.nodes.iter().filter(|node| node.health == "dead").count();
+    let dead = map.nodes.iter().filter(|node| node.health == NodeHealth::Dead).count();
     let (nodes, asked) = (map.nodes.len(), &members.asked);
     let (fault, remedy) = if members.backends.is_some() {
         (
@@ -83,8 +86,8 @@ fn ignored_health(members: &MembersView, map: &MapView) -> Finding {
 pub(super) fn node_findings(members: &MembersView, map: &MapView) -> Vec<Finding> {
     let is_supervised = members.protocol().supervises_backends();
     // A drained or evicted node that owns nothing has no findings.
-    let in_use = || map.nodes.iter().filter(|node| node.owned > 0 || node.phase == "active");
-    let unavailable = in_use().filter(|node| !is_supervised && node.health != "alive");
+    let in_use = || map.nodes.iter().filter(|node| node.owned > 0 || node.phase == NodePhase::Active);
+    let unavailable = in_use().filter(|node| !is_supervised && node.health != NodeHealth::Alive);
     let mut findings: Vec<_> = unavailable.map(|node| unavailable_node(node, members, map)).collect();
     findings.extend(in_use().filter_map(impaired_node));
     findings.extend(members.backends.as_ref().and_then(unusable_list));
@@ -104,7 +107,8 @@ pub(super) fn stopped_owners(members: &MembersView, map: &MapView, reported: &[F
     let is_reported = |id: &str| {
         reported.iter().any(|it| it.code == Code::BackendUnusable && it.subject.backend() == Some(id))
     };
-    let stopped = map.nodes.iter().filter(|it| it.health == "left" && it.owned > 0 && !is_reported(&it.id));
+    let stopped =
+        map.nodes.iter().filter(|it| it.health == NodeHealth::Left && it.owned > 0 && !is_reported(&it.id));
     let problem = |node: &NodeView| {
         let fault = format!("the keys of {} get errors: {}", node.id, backends.failing.get(&node.id)?);
         Some(Finding::problem(Code::BackendUnusable, of_node(&node.id), fault, "bring it back"))
@@ -114,23 +118,25 @@ pub(super) fn stopped_owners(members: &MembersView, map: &MapView, reported: &[F
 
 fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Finding {
     if let Some(claims) = &map.claims
-        && node.phase == "evicted"
+        && node.phase == NodePhase::Evicted
     {
         return evicted_node(node, claims);
     }
     let failed_check = members.backends.as_ref().and_then(|backends| backends.failing.get(&node.id));
     let check = match &members.backends {
-        Some(backends) if node.health != "left" => {
+        Some(backends) if node.health != NodeHealth::Left => {
             failed_check.map(|error| (error, backends.failure_of(&node.id)))
         }
         _ => None,
     };
     let state = match check {
         Some((_, failure)) => failure.headline(&node.id, false),
-        None => format!("{} {}", node.id, text::state_of(&node.health)),
+        None => format!("{} {}", node.id, text::state_of(node.health)),
     };
     let has_failover = members.protocol().fails_over;
-    let is_other_up = || map.nodes.iter().any(|other| other.health == "alive" && other.phase == "active");
+    let is_other_up = || {
+        map.nodes.iter().any(|other| other.health == NodeHealth::Alive && other.phase == NodePhase::Active)
+    };
     let fault = match (members.backends.is_some(), map.cluster.replicas) {
         (true, _) if !has_failover => format!("{state}, and requests for its keys wait and then get 503"),
         (true, 1) => format!("{state}, and requests for its keys fail"),
@@ -149,7 +155,11 @@ fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Fi
         let remedy = if has_failover { remedy.to_owned() } else { format!("{remedy}; {FAILOVER_CHOICE}") };
         Finding::problem(Code::BackendDown, of_node(&node.id), fault, remedy).with_failure(failure)
     };
-    if members.health_ignored && members.backends.is_none() && map.claims.is_none() && node.health == "dead" {
+    if members.health_ignored
+        && members.backends.is_none()
+        && map.claims.is_none()
+        && node.health == NodeHealth::Dead
+    {
         let fault = format!("{state} by the gossip of this process, which still sends it requests");
         return problem(fault, "start it again, unless `ringway status` at another member shows it alive");
     }
@@ -161,30 +171,34 @@ fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Fi
     if let Some((error, _)) = check {
         return problem(format!("{fault} ({error})"), &step).with_brief(error.clone());
     }
-    match (node.health.as_str(), failed_check) {
+    match (node.health, failed_check) {
         (_, Some(reason)) if is_announced => problem(format!("{fault}; {reason}"), &step),
-        ("left", Some(reason)) if members.backends.iter().any(|list| list.source.ends_with(".gossip")) => {
+        (NodeHealth::Left, Some(reason))
+            if members.backends.iter().any(|list| list.source.ends_with(".gossip")) =>
+        {
             let remedy =
                 if has_failover { "announce another backend in this pool" } else { "start it again" };
             problem(format!("{fault}; {reason}"), remedy)
         }
-        ("left", Some(reason))
+        (NodeHealth::Left, Some(reason))
             if !members.backends.iter().any(|list| list.source.ends_with(".kubernetes")) =>
         {
             problem(format!("{fault}; {reason}"), "list it with an address at which it runs")
         }
-        ("left", Some(reason)) => problem(
+        (NodeHealth::Left, Some(reason)) => problem(
             format!("{fault}; {reason}"),
             &format!("if it does not return soon, `kubectl describe pod {}` says why", node.id),
         ),
-        ("dead" | "left", None) if members.backends.is_none() && map.claims.is_none() => problem(
-            fault,
-            &format!(
-                "start it again; if it has ended for good, `ringway evict {}` gives its keys to the others",
-                node.id
-            ),
-        ),
-        ("dead" | "left", None) => problem(fault, &step),
+        (NodeHealth::Dead | NodeHealth::Left, None) if members.backends.is_none() && map.claims.is_none() => {
+            problem(
+                fault,
+                &format!(
+                    "start it again; if it has ended for good, `ringway evict {}` gives its keys to the others",
+                    node.id
+                ),
+            )
+        }
+        (NodeHealth::Dead | NodeHealth::Left, None) => problem(fault, &step),
         _ => problem(fault, "if this lasts, see whether it runs, hangs or is cut off"),
     }
 }
@@ -319,7 +333,7 @@ fn partition_findings(service: &ServiceView, map: &MapView) -> Vec<Finding> {
         "take no values: the disks of too many of their owners are full",
         "free space on these disks, delete values, or start more nodes",
     );
-    let active_nodes = map.nodes.iter().filter(|node| node.phase == "active").count();
+    let active_nodes = map.nodes.iter().filter(|node| node.phase == NodePhase::Active).count();
     let (why, next) = if active_nodes < usize::from(replicas) {
         (format!("{active_nodes} nodes take part, and each holds one copy"), "start more nodes")
     } else {
@@ -389,7 +403,7 @@ fn unknown_disks(reports: &NodeReports, map: &MapView) -> Vec<Finding> {
         // The record of a node that has just started has not arrived.
         None => node.owned > 0 && !reports.unreachable.contains(&node.id),
     };
-    let unknown = map.nodes.iter().filter(|node| node.health == "alive").filter(is_unknown);
+    let unknown = map.nodes.iter().filter(|node| node.health == NodeHealth::Alive).filter(is_unknown);
     let problems = unknown.map(|node| {
         let fault = format!("{} has just started, and its disk is not known yet", node.id);
         Finding::problem(Code::DiskUnknown, of_node(&node.id), fault, "wait a moment")
@@ -400,7 +414,7 @@ fn unknown_disks(reports: &NodeReports, map: &MapView) -> Vec<Finding> {
 /// One problem for each live node whose copies lack committed writes, and for each node that cannot apply more writes.
 /// Nodes that are not alive are reported separately.
 fn lagging_nodes(reports: &NodeReports, map: &MapView) -> Vec<Finding> {
-    let is_alive = |id: &str| map.nodes.iter().any(|node| node.id == id && node.health == "alive");
+    let is_alive = |id: &str| map.nodes.iter().any(|node| node.id == id && node.health == NodeHealth::Alive);
     let lagging = reports.lagging_copies().into_iter().filter(|(node, _)| is_alive(node));
     let impairment =
         |id: &str| map.nodes.iter().find(|node| node.id == id).and_then(|node| node.impaired.as_deref());

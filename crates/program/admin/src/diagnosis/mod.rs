@@ -33,7 +33,7 @@ use ringway_reason::finding::{Code, Finding};
 
 pub use self::causes::causes;
 pub use self::process::OwnFacts;
-use crate::api::{Level, MapView, MembersView, NodeView};
+use crate::api::{Level, MapView, MembersView, NodeHealth, NodePhase, NodeView};
 use crate::reports::NodeReports;
 
 /// What is known about a storage cluster, a list of backends or a pool at one moment.
@@ -110,18 +110,22 @@ pub fn diagnose(facts: Facts<'_>) -> Diagnosis {
 pub fn node_state<'n>(node: &'n NodeView, is_failing: bool, findings: &[Finding]) -> (&'n str, Level) {
     let about_node = || findings.iter().filter(|finding| finding.subject.backend() == Some(&node.id));
     let has_errors = about_node().any(|finding| finding.code.is_of_past_requests());
-    let state = match node.health.as_str() {
-        "alive" if is_failing => "failing",
-        "alive" if has_errors => "errors",
-        health => health,
+    let state = match node.health {
+        NodeHealth::Alive if is_failing => "failing",
+        NodeHealth::Alive if has_errors => "errors",
+        health => health.as_str(),
     };
-    let level = if node.owned == 0 && node.phase != "active" {
+    let is_well = node.health == NodeHealth::Alive && !has_errors;
+    let level = if node.owned == 0 && node.phase != NodePhase::Active {
         Level::Idle
-    } else if is_failing || about_node().any(|finding| !finding.is_warning()) || node.health == "dead" {
+    } else if is_failing
+        || about_node().any(|finding| !finding.is_warning())
+        || node.health == NodeHealth::Dead
+    {
         Level::Problem
-    } else if state == "alive" && node.phase != "active" {
+    } else if is_well && node.phase != NodePhase::Active {
         Level::Leaving
-    } else if state != "alive" || about_node().next().is_some() {
+    } else if !is_well || about_node().next().is_some() {
         Level::Warning
     } else {
         Level::Ok

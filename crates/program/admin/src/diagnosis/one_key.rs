@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ringway_proxy::RoutingOptions;
 use ringway_reason::finding::{Code, Finding, Subject};
 
-use crate::api::{MinuteView, NodeView};
+use crate::api::{MinuteView, NodeHealth, NodePhase, NodeView};
 
 /// Fewer requests in a minute may all come from one client.
 const REQUESTS_MIN: u64 = 300;
@@ -41,8 +41,9 @@ pub(super) fn finding(
 ) -> Option<Finding> {
     let all: u64 = minutes.values().map(|minute| minute.requests).sum();
     let (count, id) = minutes.iter().map(|(id, minute)| (minute.requests, id)).max()?;
-    let has_idle_backend =
-        nodes.iter().any(|it| it.id != *id && it.health == "alive" && it.phase == "active");
+    let has_idle_backend = nodes
+        .iter()
+        .any(|it| it.id != *id && it.health == NodeHealth::Alive && it.phase == NodePhase::Active);
     if count < REQUESTS_MIN || count * 100 < all * NEARLY_ALL_PERCENT || !has_idle_backend {
         return None;
     }
@@ -85,8 +86,8 @@ mod tests {
 
     #[test]
     fn one_key_is_no_finding_without_an_idle_backend_or_in_the_pool_of_that_key() {
-        let dead = NodeView { health: "dead".to_owned(), ..node("b") };
-        let drained = NodeView { phase: "leaving".to_owned(), ..node("c") };
+        let dead = NodeView { health: NodeHealth::Dead, ..node("b") };
+        let drained = NodeView { phase: NodePhase::Leaving, ..node("c") };
         assert_eq!(text(KeyOrigin::Request, [600, 0], &[node("a"), dead, drained]), None);
         assert_eq!(text(KeyOrigin::ChoiceOfPool, [600, 0], &["a", "b"].map(node)), None);
     }

@@ -12,7 +12,7 @@ use super::one_key::{self, KeyOrigin};
 use super::requests::RequestHistory;
 use super::unusual::UnusualNode;
 use super::zones::{self, ProxyZone};
-use crate::api::{MapView, MembersView, MissingPoolView, NodeView, TableView};
+use crate::api::{MapView, MembersView, MissingPoolView, NodeHealth, NodePhase, NodeView, TableView};
 use crate::hot::HotView;
 use crate::{CertificateDates, announced, text};
 
@@ -126,7 +126,7 @@ pub(super) fn findings(own: &OwnFacts<'_>, members: &MembersView, map: &MapView)
 
 /// Servers count as alive until they fail several checks. A deployment must not go on meanwhile.
 fn unchecked_servers(members: &MembersView, map: &MapView) -> Option<Finding> {
-    map.nodes.iter().find(|node| node.health == "alive")?;
+    map.nodes.iter().find(|node| node.health == NodeHealth::Alive)?;
     let fault = "no backend has passed a health check yet";
     let backends = members.backends.as_ref()?;
     let Some((id, error)) = backends.failing.first_key_value() else {
@@ -210,26 +210,30 @@ fn drained_node(node: &NodeView, view: &ClusterView) -> Option<Finding> {
     if view.servers.iter().flatten().any(|server| server.store.is_some()) {
         return None;
     }
-    let (fault, remedy) = match (node.phase.as_str(), view.backends.is_some()) {
-        ("leaving", true) if view.servers.is_some() && node.owned > 0 => (
+    let (fault, remedy) = match (node.phase, view.backends.is_some()) {
+        (NodePhase::Leaving, true) if view.servers.is_some() && node.owned > 0 => (
             format!("{id} is being drained, and still has its keys"),
             format!("keep it running until they have moved; `ringway activate {id}` takes the drain back"),
         ),
-        ("leaving", true) if view.servers.is_some() => (
+        (NodePhase::Leaving, true) if view.servers.is_some() => (
             format!("{id} is drained: other backends get its keys"),
             format!(
                 "stop it when its values are needed no more; `ringway activate {id}` takes the drain back"
             ),
         ),
-        ("leaving", true) if view.backends.iter().any(|list| list.source.ends_with(".kubernetes")) => (
-            format!("{id} is drained: other pods have its keys"),
-            "a deleted pod needs no step; otherwise take its name out of `kubernetes.drain`".to_owned(),
-        ),
-        ("leaving", true) => (
+        (NodePhase::Leaving, true)
+            if view.backends.iter().any(|list| list.source.ends_with(".kubernetes")) =>
+        {
+            (
+                format!("{id} is drained: other pods have its keys"),
+                "a deleted pod needs no step; otherwise take its name out of `kubernetes.drain`".to_owned(),
+            )
+        }
+        (NodePhase::Leaving, true) => (
             format!("{id} is drained: other backends have its keys"),
             "take `drain: true` out of the list to use the backend again".to_owned(),
         ),
-        ("leaving", false) if node.health == "alive" => (
+        (NodePhase::Leaving, false) if node.health == NodeHealth::Alive => (
             format!("{id} is being drained: it ends when other nodes have its partitions"),
             format!("`ringway activate {id}` takes the drain back"),
         ),

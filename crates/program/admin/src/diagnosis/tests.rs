@@ -1,7 +1,10 @@
 //! The rules about clusters, through [`diagnose`].
 
 use super::*;
-use crate::api::{ClaimsView, ClusterSettingsView, DiskView, HeldBackView, HereView, NodeView, ServiceView};
+use crate::api::{
+    ClaimsView, ClusterSettingsView, DiskView, HeldBackView, HereView, NodeHealth, NodePhase, NodeView,
+    ServiceView,
+};
 
 fn problems(members: &MembersView, map: &MapView) -> Vec<Finding> {
     let findings = diagnose(Facts { members, map, own: None, nodes: None }).findings;
@@ -168,8 +171,8 @@ fn compacting_node_is_a_problem_so_that_no_second_node_is_stopped() {
 fn removed_node_that_owns_nothing_has_no_findings() {
     let mut map = MapView { nodes: ["n1", "n2", "n3", "n4"].map(node).into(), ..map() };
     map.nodes[3].impaired = Some("crash_loop".to_owned());
-    map.nodes[3].health = "dead".to_owned();
-    map.nodes[3].phase = "evicted".to_owned();
+    map.nodes[3].health = NodeHealth::Dead;
+    map.nodes[3].phase = NodePhase::Evicted;
     for (owned, has_findings) in [(1, true), (0, false)] {
         map.nodes[3].owned = owned;
         let findings = of_reports(&NodeReports::default(), &[], &map);

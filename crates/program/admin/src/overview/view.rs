@@ -12,7 +12,7 @@ use super::Past;
 use super::assessment::{Assessment, assess, process_findings};
 use crate::api::{
     ClaimsView, FindingView, KeyDecoding, KeyReadingView, LastCheckView, LeavingView, Level, MembersView,
-    MovesView, NodeView, OverviewNode, OverviewView, PoolView, PoolsView, RouteView,
+    MovesView, NodeHealth, NodeView, OverviewNode, OverviewView, PoolView, PoolsView, RouteView,
 };
 use crate::diagnosis::unusual::UnusualNode;
 use crate::diagnosis::{causes, node_state};
@@ -141,7 +141,8 @@ pub(crate) fn pools(state: &AdminState) -> PoolsView {
 pub(crate) fn pool(state: &AdminState, name: String) -> PoolView {
     let assessment = assess(state);
     let (nodes, diagnosis) = (nodes(state, &assessment), assessment.diagnosis);
-    let down = nodes.iter().filter(|node| !matches!(node.node.health.as_str(), "alive" | "unknown"));
+    let down =
+        nodes.iter().filter(|node| !matches!(node.node.health, NodeHealth::Alive | NodeHealth::Unknown));
     let past = state.overview.past();
     PoolView {
         name,
@@ -181,7 +182,7 @@ fn nodes(state: &AdminState, assessment: &Assessment) -> Vec<OverviewNode> {
     let nodes = map.nodes.iter().map(|node| {
         let unusual = unusual_nodes.iter().find(|unusual| unusual.id == node.id);
         let rates = past.traffic.node(&node.id);
-        let failing = rates.is_failing && node.health == "alive";
+        let failing = rates.is_failing && node.health == NodeHealth::Alive;
         let (word, level) = node_state(node, failing, &diagnosis.findings);
         let memory = node.id.parse().ok().and_then(|id| state.sources.protocol.memory(&id));
         let mut shown = node.clone();

@@ -170,6 +170,6 @@ pub(super) mod tests {
     fn overview_with_additional_fields_is_parsed() {
         let overview = example();
         assert_eq!((overview.nodes.len(), overview.history.rows.len()), (3, 2));
-        assert_eq!(overview.nodes[2].node.health, "dead");
+        assert_eq!(overview.nodes[2].node.health.as_str(), "dead");
     }
 }

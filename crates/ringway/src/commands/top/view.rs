@@ -1,6 +1,6 @@
 //! The screen of `ringway top`, as lines.
 
-use ringway_admin::api::{FindingView, Level, ProtocolView};
+use ringway_admin::api::{FindingView, Level, NodeHealth, NodePhase, ProtocolView};
 use ringway_admin::diagnosis::{causes, node_state};
 use ringway_admin::text;
 use ringway_reason::finding::Finding;
@@ -211,12 +211,12 @@ fn table(overview: &Overview, findings: &[FindingView]) -> Vec<Line> {
     let findings: Vec<Finding> = findings.iter().filter(|it| it.pool.is_none()).map(Finding::from).collect();
     let level = |row: &NodeRow| node_state(&row.node, row.failing, &findings).1;
     let mut nodes: Vec<&NodeRow> = overview.nodes.iter().collect();
-    nodes.sort_by_key(|row| (level(row), row.node.health == "alive", &row.node.id));
+    nodes.sort_by_key(|row| (level(row), row.node.health == NodeHealth::Alive, &row.node.id));
     let number = |value: &Option<f64>, digits| figure(*value, digits);
     // The columns that all nodes have.
     let common = |NodeRow { node, failing, per_second, p90_ms, .. }: &NodeRow| {
         let mut state = node_state(node, *failing, &findings).0.to_owned();
-        if node.phase != "active" {
+        if node.phase != NodePhase::Active {
             state = format!("{state}, {}", node.phase);
         }
         [short(&node.id), state, number(per_second, 0), number(p90_ms, 1)]
