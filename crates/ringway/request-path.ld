@@ -46,11 +46,11 @@ SECTIONS {
       .text.*drop_in_place*proxy..serve..* .text.*drop_in_place*forward..forward..* .text.*drop_in_place*WriteId*
       .text.*drop_in_place*..arrival..*
       .text.*drop_in_place*RoutedRequest* .text.*drop_in_place*PooledTimer* .text.*drop_in_place*IdleConnection*
-      .text.*drop_in_place*Http1Connection* .text.*drop_in_place*attempts..dispatch* .text.*drop_in_place*send..send*
+      .text.*drop_in_place*Http1Connection* .text.*drop_in_place*attempts..run* .text.*drop_in_place*send..send*
     )
     /* the futures, which are long */
     *(
-      .text.*connection?drive* .text.*serve??serve_request* .text.*attempts?dispatch* .text.*Forwarding*7attempt*
+      .text.*connection?drive* .text.*serve??serve_request* .text.*attempts?run* .text.*Forwarding*7attempt*
       .text.*proxy?send?send* .text.*within_limits* .text.*forward?forward*
       .text.*connection??Http*5serve* .text.*Http1Connection*5serve*
     )

@@ -1,4 +1,4 @@
-//! Cluster membership for a process: the gossip sockets, the clock, and the only writer of the map snapshot.
+//! Cluster membership for a process: the gossip sockets, the clock, and the writer of its cluster's snapshot.
 //!
 //! On the path from gossip to the owner (docs/internals/architecture.md): the IO of steps 1 to 3. It drives
 //! `ringway-gossip` and `ringway-control`, and publishes each map in the snapshot.

@@ -1,8 +1,8 @@
 //! Request-time decisions of the router: which owner gets an attempt, what the attempt's outcome means, and whether the
 //! request is retried or held.
 //!
-//! On the path from gossip to the owner (docs/internals/architecture.md): step 4, the choice. The data plane asks
-//! this crate before and after each attempt.
+//! On the path from gossip to the owner (docs/internals/architecture.md): the decisions of steps 4 and 5. The data
+//! plane asks this crate before and after each attempt.
 //!
 //! # Entry points
 //!
@@ -41,9 +41,10 @@
 //!   tests and the simulator run the code that ships.
 //! - In `claimed` ownership a write goes to the partition's primary and to no other node.
 //! - A request that may have been processed is repeated only if its method is safe or its request id makes a second
-//!   copy harmless.
+//!   copy harmless. The exception is an idempotent write whose connection has failed: [`next_step()`] may resend it.
 //!
-//! Start reading at [`chooser`], and then at [`verdict()`], whose `match` is the table of all outcomes.
+//! Start reading at [`chooser`], and then at [`next_step()`]. It decides what follows each attempt, with [`verdict()`]
+//! as its table for the outcomes without a response.
 
 pub mod admission;
 pub mod body_budget;

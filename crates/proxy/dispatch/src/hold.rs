@@ -14,11 +14,11 @@ use tokio::time::Instant;
 
 use crate::choose::AttemptTarget;
 use crate::dispatcher::Dispatcher;
-use crate::failover::is_target_outdated;
 use crate::metrics::HoldGuard;
 use crate::nodes::Node;
 use crate::pool::Pool;
 use crate::request::RoutedRequest;
+use crate::retry_facts::is_target_outdated;
 
 /// The process's capacity for held requests. The lock costs little: only requests that have to wait take it.
 pub type SharedHoldCapacity = Arc<Mutex<HoldCapacity>>;

@@ -3,8 +3,8 @@
 //! On the path from gossip to the owner (docs/internals/architecture.md): the state of steps 4 and 5. It reads the
 //! snapshot, asks `ringway-choice`, and records how each attempt ends.
 //!
-//! `ringway-proxy` and `ringway-redis` share the pools, connections, metrics and the access log. The loop that sends an
-//! HTTP request is in `ringway-proxy`. It makes these calls:
+//! All protocols share the pools, connections, metrics and the access log. The loop that sends a request is in
+//! `ringway-proxy`. It makes these calls:
 //!
 //! 1. It makes a [`RoutedRequest`] for a partition of a [`Pool`], and opens it.
 //! 2. For each attempt, it calls [`choose()`], sends the request [`within_limits`], and tells [`record_answer`] or
@@ -24,7 +24,7 @@
 //!
 //! # Where to start reading
 //!
-//! `choose.rs` and `record.rs` have the two ends of an attempt. `ringway-choice` has the pure rules behind both.
+//! `choose.rs` and `outcome.rs` have the two ends of an attempt. `ringway-choice` has the pure rules behind both.
 
 pub mod access_log;
 mod admission;
@@ -33,7 +33,6 @@ mod choose;
 pub mod debug_log;
 mod detour;
 pub mod dispatcher;
-pub mod failover;
 pub mod feed;
 mod health;
 pub mod hints;
@@ -42,6 +41,7 @@ pub mod lanes;
 pub mod log_gate;
 pub mod metrics;
 pub mod nodes;
+pub mod outcome;
 mod own_address;
 mod owner_history;
 pub mod owner_wait;
@@ -50,9 +50,9 @@ pub mod protocol;
 pub mod queue;
 mod ramp;
 mod recent;
-pub mod record;
 pub mod release;
 pub mod request;
+pub mod retry_facts;
 pub mod rooms;
 mod spread;
 pub mod time_limits;
@@ -69,15 +69,15 @@ pub use health::{Probe, SharedBackends};
 pub use hints::{ClaimQueue, NodeClaim};
 pub use log_gate::FailedRequest;
 pub use nodes::{Node, Nodes};
+pub use outcome::{
+    AttemptFailure, NodeRefusal, ResponseKind, record_answer, record_diversion, record_end_of_resends,
+    record_failure, record_open_answer,
+};
 pub use own_address::is_own_address;
 pub use pool::{Pool, PoolHold, PoolOptions, PoolSource, PublishedPool, StreamTimeouts};
 pub use protocol::{CommitFailure, KeyLocation, PoolProtocol, PoolTraits};
 pub use queue::Place;
 pub use ramp::SharedRamp;
 pub use recent::RecentMap;
-pub use record::{
-    AttemptFailure, NodeRefusal, ResponseKind, record_answer, record_diversion, record_failure,
-    record_open_answer,
-};
 pub use request::{NamedAffinity, PreferredServer, RequestLimits, RequestProgress, RoutedRequest};
 pub use time_limits::{Upload, within_limits};

@@ -140,7 +140,7 @@ pub fn arrive(
 }
 
 impl Waiter {
-    /// Waits for a place, for [`RECHECK_PAUSE`] at most.
+    /// Waits for a place, for `RECHECK_PAUSE` at most.
     ///
     /// *Errors*: the queue has refused the request.
     pub async fn wait(&mut self, progress: &mut RequestProgress) -> Result<Turn, Reason> {

@@ -15,13 +15,13 @@ use tokio::time::Instant;
 use crate::choose::AttemptTarget;
 use crate::detour::Detour;
 use crate::dispatcher::Dispatcher;
-use crate::failover::FailedServer;
 use crate::hints::NodeClaim;
 use crate::hold::HeldRequest;
 use crate::nodes::Node;
 use crate::pool::Pool;
 use crate::queue::Place;
 use crate::release::Release;
+use crate::retry_facts::FailedServer;
 
 /// How long a claim from a refusal outranks the map. Gossip confirms a committed claim within about a second. A claim
 /// that gossip does not confirm may be a node's mistake and must not misroute the request for good.

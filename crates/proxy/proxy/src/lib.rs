@@ -68,7 +68,8 @@
 //!
 //! - A worker is one thread with its own listening socket, router, connection pools and counters. A request takes no
 //!   lock and writes no memory that another worker writes, unless it is held or traced, its node names a newer claim,
-//!   its route has `busy`, a rate limit or a key in the body, or its pool has long connections.
+//!   it changes a verdict on its backend, its route has `busy`, a rate limit or a key in the body, or its pool has a
+//!   `queue` or long connections.
 //! - This crate knows no gossip. Owners, addresses and health come from the published map only.
 //! - An attempt chooses its owner from one snapshot of the map. A retry uses the newest one.
 //! - A request that a node may have processed is sent again only if a second copy does no harm and its whole body is
@@ -78,7 +79,7 @@
 //!
 //! # Where to start reading
 //!
-//! `serve_request` in `serve.rs` is the path of a request: find the key, call `attempts::dispatch`, respond.
+//! `serve_request` in `serve.rs` is the path of a request: find the key, call `attempts::run`, respond.
 //! Each phase has a folder: `screening/`, `routing/`, `attempts/` and `response/`.
 //! `exchange.rs` has a request's state between attempts, and `router_core.rs` a worker's.
 //! `docs/internals/request-path.md` describes the same path in prose.

@@ -1,5 +1,5 @@
 //! The path of an HTTP request, in order. [`serve_request`] reads the request and responds;
-//! [`dispatch`] sends it from node to node in between.
+//! [`attempts::run`] sends it from node to node in between.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use ringway_http::body::Body;
 use ringway_http::edge::ConnectionInfo;
 use ringway_http::{out_of_line, task_yield};
 
-use crate::attempts::dispatch;
+use crate::attempts;
 use crate::attempts::forwarding::Forwarding;
 use crate::exchange::Exchange;
 use crate::layer::serve_in_layer;
@@ -84,7 +84,8 @@ pub(crate) fn serve_request(
         // The callee fills this slot, which avoids a copy.
         let mut response = None;
         let result =
-            dispatch(&core.dispatcher, &mut Forwarding { core, exchange, response: &mut response }).await;
+            attempts::run(&core.dispatcher, &mut Forwarding { core, exchange, response: &mut response })
+                .await;
         if exchange.facts.table_key.is_some() {
             table::doubt_failing_pool(
                 core,

@@ -100,8 +100,7 @@ async fn backend_keeps_its_last_address_if_its_host_name_disappears() {
     let mut zone = Zone::start("host-record=web-1.test,127.0.0.31\ncname=web-2.test,web-1.test").await;
     let backend =
         |name: &str, address: &str| ListedBackend::new(name.parse().unwrap(), address.parse().unwrap());
-    let list =
-        vec![backend("a", "web-1.test:80"), backend("b", "web-2.test:81"), backend("c", "127.0.0.1:82")];
+    let list = [backend("a", "web-1.test:80"), backend("b", "web-2.test:81"), backend("c", "127.0.0.1:82")];
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), "any text").unwrap();
     let parse = Arc::new(move |_: &str| Ok(list.iter().cloned().map(FileEntry::Valid).collect()));

@@ -29,8 +29,8 @@ const REFUSAL_BODY_BYTES_MAX: u64 = 4_096;
 const REFUSAL_BODY_TIME: Duration = Duration::from_millis(50);
 
 /// Recognises a refusal by the head of the response. Only nodes of `claimed` ownership keep to the whole node contract.
-/// From other nodes only a 421 is a refusal, and from an ordinary backend not even that. All other responses go to the
-/// client.
+/// From other nodes only a 421 is a refusal, and from an ordinary backend not even that. The callers judge all other
+/// responses.
 ///
 /// | response | refusal |
 /// |---|---|

@@ -1,6 +1,8 @@
 //! Phase 4 of a request: the only retry loop.
 //!
-//! [`next_step()`] decides what follows an attempt, and [`dispatch`] carries it out.
+//! [`next_step()`] decides what follows an attempt, and [`run`] carries it out. An attempt goes down through three
+//! files: `forwarding.rs` judges its response, `send.rs` applies admission and time limits, and `forward.rs` writes it
+//! to one connection.
 
 pub(crate) mod attempt_report;
 pub mod claim;
@@ -22,7 +24,7 @@ use ringway_dispatch::hold::hold_request;
 use ringway_dispatch::owner_wait::await_owner;
 use ringway_dispatch::queue::{self, Arrival, Turn, Waiter};
 use ringway_dispatch::{
-    AttemptTarget, Dispatcher, RoutedRequest, Upload, Wait, choose, debug_log, record, release,
+    AttemptTarget, Dispatcher, RoutedRequest, Upload, Wait, choose, debug_log, record_end_of_resends, release,
 };
 use ringway_http::out_of_line;
 use tokio::time::sleep;
@@ -48,7 +50,7 @@ enum Preparation {
 /// # Errors
 /// Why the client gets no response of a node.
 #[expect(clippy::manual_async_fn, reason = "an `async fn` stores its arguments twice, as passed and as used")]
-pub(crate) fn dispatch(
+pub(crate) fn run(
     dispatcher: &Dispatcher,
     forwarding: &mut Forwarding<'_, '_>,
 ) -> impl Future<Output = Result<(), Reason>> {
@@ -200,7 +202,7 @@ async fn take_step(
     if let Some(target) = target
         && !matches!(step, Step::Resend(_))
     {
-        record::record_end_of_resends(dispatcher, forwarding.request(), target, outcome, can_repeat);
+        record_end_of_resends(dispatcher, forwarding.request(), target, outcome, can_repeat);
         // A response keeps its place, because the client may still get it.
         if outcome != AttemptOutcome::Answered {
             forwarding.request().place.set(None);

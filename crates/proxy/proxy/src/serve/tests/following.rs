@@ -3,8 +3,8 @@
 use ringway_topology::Epoch;
 
 use ringway_dispatch::choose;
-use ringway_dispatch::failover::is_target_outdated;
 use ringway_dispatch::request::CLAIM_LAPSE;
+use ringway_dispatch::retry_facts::is_target_outdated;
 
 use super::harness::*;
 use super::*;
