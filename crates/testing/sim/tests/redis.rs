@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use ringway_sim::redis::{Outcome, run, run_with_moves, run_with_readers, run_with_transfers};
+use ringway_sim::redis::{
+    Outcome, run, run_with_moves, run_with_readers, run_with_total_loss, run_with_transfers,
+};
 use ringway_sim::sweep::for_each_seed;
 use ringway_sim::trace::Trace;
 
@@ -80,8 +82,8 @@ fn rare_redis_moves_keep_every_invariant() {
 
 #[test]
 fn pool_recovers_after_all_servers_restart_empty_during_a_commit() {
-    let Outcome { counts, violation, .. } = run_with_transfers(7676, Trace::Off);
-    assert!(counts.contains_key("commit incomplete") && counts["restarts empty"] >= 3, "{counts:?}");
+    let Outcome { counts, violation, .. } = run_with_total_loss(9, Trace::Off);
+    assert!(counts.contains_key("total loss"), "{counts:?}");
     assert_eq!(violation, None);
 }
 

@@ -208,7 +208,22 @@ impl World {
 
     fn interrupt_commit(&mut self) {
         let (shard, length) = (self.rng.below(2), self.rng.time(ms(2_000), ms(10_000)));
+        if self.has_total_loss && self.shards[shard].faults == 0 {
+            self.after(length - ms(300), move |world| world.restart_all_empty(shard));
+        }
         self.cut_in_commit(shard, length, cut);
+    }
+
+    /// Ends before the cut of `cut_shard` does. A server has one fault at a time, so all others must be free.
+    fn restart_all_empty(&mut self, cut_shard: usize) {
+        let others = (0..SERVERS).filter(|shard| *shard != cut_shard);
+        let is_free =
+            |shard: usize| self.shards[shard].faults == 0 && self.shards[shard].is_wrong_from.is_none();
+        if self.now < FAULTS_END && others.clone().all(is_free) {
+            self.count("total loss");
+            restart_empty(self, cut_shard, ms(200));
+            others.for_each(|shard| self.cut_in_commit(shard, ms(200), restart_empty));
+        }
     }
 
     /// Keeps back the reply to the write that has just decided a commit at this server.

@@ -73,15 +73,21 @@ pub fn run_with_moves(seed: u64, trace: Trace) -> Outcome {
 pub fn run_with_readers(seed: u64, trace: Trace) -> Outcome {
     world::World::new(
         seed,
-        Features { has_moves: seed % 2 == 1, has_readers: true, has_transfers: false },
+        Features { has_moves: seed % 2 == 1, has_readers: true, ..Features::default() },
         trace,
     )
     .run()
 }
 
+/// Runs the schedule of a seed in which all servers restart empty while an interrupted commit waits for one of them.
+#[must_use]
+pub fn run_with_total_loss(seed: u64, trace: Trace) -> Outcome {
+    world::World::new(seed, Features { has_total_loss: true, ..Features::default() }, trace).run()
+}
+
 /// Runs the schedule of a seed with transactions that have two keys. The commits of odd seeds move keys.
 #[must_use]
 pub fn run_with_transfers(seed: u64, trace: Trace) -> Outcome {
-    let features = Features { has_moves: seed % 2 == 1, has_readers: false, has_transfers: true };
+    let features = Features { has_moves: seed % 2 == 1, has_transfers: true, ..Features::default() };
     world::World::new(seed, features, trace).run()
 }

@@ -51,6 +51,7 @@ pub(super) struct Features {
     pub(super) has_moves: bool,
     pub(super) has_readers: bool,
     pub(super) has_transfers: bool,
+    pub(super) has_total_loss: bool,
 }
 
 pub(super) enum Event {
@@ -121,6 +122,7 @@ pub(super) struct World {
     pub(super) pressure: Pressure,
     pub(super) has_readers: bool,
     has_transfers: bool,
+    pub(super) has_total_loss: bool,
     pub(super) when_down: WhenDown,
     pub(super) audit: Audit,
     pub(super) digest: Digest,
@@ -142,7 +144,7 @@ pub(super) fn host_at(address: SocketAddr) -> usize {
 
 impl World {
     pub(super) fn new(seed: u64, features: Features, trace: Trace) -> Self {
-        let Features { has_moves, has_readers, has_transfers } = features;
+        let Features { has_moves, has_readers, has_transfers, has_total_loss } = features;
         let mut rng = Rng::new(seed);
         let topology = [Topology::Plain, Topology::Replicas, Topology::Sentinels][rng.below(3)];
         let forbidden = [vec![], vec![], vec![], vec![], vec!["eval"], vec!["client"]][rng.below(6)].clone();
@@ -174,6 +176,7 @@ impl World {
             },
             has_readers,
             has_transfers,
+            has_total_loss,
             when_down: if seed % 7 == 5 && !has_moves && !has_readers && !has_transfers {
                 WhenDown::Miss
             } else {
