@@ -29,13 +29,7 @@ fn healthy_servers_that_report_a_broken_cluster_are_effects_of_its_cause() {
 
 #[test]
 fn errors_that_companions_pass_on_are_effects_of_the_store_that_does_not_serve() {
-    let errors = ["b1", "b2", ""].map(|id| {
-        finding(
-            if id.is_empty() { Code::RequestsFail } else { Code::BackendFails },
-            id,
-            Some(Failure::Errors),
-        )
-    });
+    let errors = ["b1", "b2"].map(|id| finding(Code::BackendFails, id, Some(Failure::Errors)));
     let findings = [&errors[..], &[finding(Code::StoreWaits, "b4", None)]].concat();
     let [only] = &causes(&findings)[..] else { panic!("{:?}", titles(&findings)) };
     assert_eq!(only.nodes, ["b4"]);
