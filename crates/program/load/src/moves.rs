@@ -148,7 +148,8 @@ mod tests {
     fn late_effect_of_an_action_does_not_count_for_the_next_action() {
         for seed in 0..20 {
             // A server joins at 5 s, and gets keys from 8 s on. The action at 10 s changes nothing.
-            let (mut sightings, mut random) = (Sightings::default(), Rng::new(seed));
+            let mut sightings = Sightings::default();
+            let mut random = Rng::new(seed);
             for ms in 0..15_000 {
                 let key = random.below(2_000) as u32;
                 let server = consistent(key, if ms < 8_000 { 3 } else { 4 });
@@ -167,7 +168,8 @@ mod tests {
     #[test]
     fn keys_of_a_failing_server_are_not_underrepresented() {
         // The server 2 fails from 5 s on. Its keys go to the others from 13 s on.
-        let (mut sightings, mut random) = (Sightings::default(), Rng::new(1));
+        let mut sightings = Sightings::default();
+        let mut random = Rng::new(1);
         for ms in 0..16_000 {
             let key = random.below(10_000) as u32;
             let server = consistent(key, if ms < 13_000 { 3 } else { 2 });
@@ -182,7 +184,8 @@ mod tests {
     #[test]
     fn round_robin_has_no_figure_of_moved_keys_however_short_the_baseline_is() {
         for (baseline_ms, keys) in [(1_000, 100), (100, 10_000), (1, 100), (1_000, 100_000)] {
-            let (mut sightings, mut random) = (Sightings::default(), Rng::new(1));
+            let mut sightings = Sightings::default();
+            let mut random = Rng::new(1);
             for ms in 0..2_000 {
                 sightings.see(
                     usize::from(ms >= baseline_ms),
