@@ -14,9 +14,9 @@ fn record_has(server: &RedisServer, part: &str) -> bool {
 /// Lets a move go on whose source has refused `PTTL`. Returns in its hold, with a connection that prolongs it.
 fn await_slow_hold(proxy: &RedisProxy, source: &RedisServer) -> RedisClient {
     proxy.wait_for_status("the last attempt");
-    // The fence waits 1.5 s for a connection with this name.
+    // The name is that of an earlier edition, so the fence waits 1.5 s for this connection.
     let mut straggler = source.client();
-    straggler.call("CLIENT SETNAME ringway; CONFIG RESETSTAT; ACL SETUSER default +pttl");
+    straggler.call("CLIENT SETNAME ringway:0-0; CONFIG RESETSTAT; ACL SETUSER default +pttl");
     let is_fencing = || {
         record_has(source, "held")
             && (!source.is_modern() || source.client().call("INFO commandstats").contains("client|list"))
