@@ -51,7 +51,7 @@ SECTIONS {
     /* the futures, which are long */
     *(
       .text.*connection?drive* .text.*serve??serve_request* .text.*attempts?run* .text.*Forwarding*7attempt*
-      .text.*proxy?send?send* .text.*within_limits* .text.*forward?forward*
+      .text.*attempts?send?send* .text.*within_limits* .text.*forward?forward*
       .text.*connection??Http*5serve* .text.*Http1Connection*5serve*
     )
   }

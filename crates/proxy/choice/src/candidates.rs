@@ -220,7 +220,7 @@ impl<L: NodeLoads> PoolOrder<'_, L> {
     }
 
     /// The preferred server, the interim backend, the owners and the stand-in, unless they are dead.
-    fn near(&self, cause: Option<AffinityCause>) -> impl Iterator<Item = Candidate> {
+    pub(crate) fn near(&self, cause: Option<AffinityCause>) -> impl Iterator<Item = Candidate> {
         let owners = self.map.owners(self.partition);
         let first = [self.preferred.map(|it| it.node), self.interim, owners.primary(), self.stand_in()];
         (0..first.len() + owners.as_slice().len()).filter_map(move |at| {

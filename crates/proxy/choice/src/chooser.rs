@@ -20,6 +20,7 @@ use ringway_topology::{Health, Map, NodeEntry, NodeIndex, Ownership, Partition, 
 
 use crate::candidates::{Candidate, PoolOrder, Preferred, Reach, Side, WithoutLoads, candidates};
 use crate::pick::{Access, HealthView, NodeLoads, PickContext, PickOutcome, PickReason, TriedOwners, pick};
+use crate::usability::{Usability, usability};
 
 /// Maximum number of backends among which the one with the fewest open requests is found.
 const COMPARED_BACKENDS_MAX: usize = 64;
@@ -278,6 +279,13 @@ impl<'a, S: BackendStates> Chooser<'a, S> {
         }
     }
 
+    /// [`usability`] of one of the pool's backends.
+    #[inline]
+    #[must_use]
+    pub fn usability(&self, node: NodeIndex) -> Usability {
+        usability(self.map, node, self.backends, self.now)
+    }
+
     fn is_primary_only(&self) -> bool {
         self.kind == PoolKind::BackendsWithoutFailover && !self.request.is_keyless
     }
@@ -348,10 +356,8 @@ impl<'a, S: BackendStates> Chooser<'a, S> {
         let start = self.coin as usize % entries.len().max(1);
         let healthy = (start..entries.len()).chain(0..start).filter_map(|at| {
             let node = NodeIndex(at as u16);
-            let is_healthy = matches!(entries[at].health, Health::Alive | Health::Unknown)
-                && entries[at].phase == Phase::Active
-                && self.last_attempt(node) == LastAttempt::Untried
-                && self.backends.admits(node, self.now);
+            let is_healthy = self.usability(node) == Usability::AllRequests
+                && self.last_attempt(node) == LastAttempt::Untried;
             is_healthy.then(|| Load {
                 node,
                 weight: self.backends.weight(&entries[at]),

@@ -49,6 +49,7 @@
 pub mod admission;
 pub mod body_budget;
 pub mod budget;
+mod busy;
 pub mod bypass;
 pub mod candidates;
 pub mod chooser;
@@ -63,6 +64,7 @@ pub mod ramp;
 pub mod room;
 pub mod spread;
 pub mod upload_pace;
+pub mod usability;
 pub mod verdict;
 
 pub use admission::{AdmissionControl, ServiceTimes};
@@ -75,4 +77,5 @@ pub use next_step::{Delivery, PoolChange, RetryFacts, StatusRule, Step, next_ste
 pub use outlier::{OutlierDetector, OutlierOptions};
 pub use pick::{Access, HealthView, NodeLoads, PickContext, PickOutcome, PickReason, TriedOwners, pick};
 pub use ringway_reason::{self as reason, Reason};
+pub use usability::{Usability, usability};
 pub use verdict::{AttemptOutcome, Verdict, VerdictContext, verdict};

@@ -10,7 +10,7 @@ use ringway_net::edge::{CpuUse, intake};
 use ringway_topology::Partition;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::{AttemptTarget, Dispatcher, Node, RoutedRequest, Upload};
+use crate::{Dispatcher, Node, Pool};
 
 /// Number of reads that a worker sends to a near node at a time. More would only queue there, and each needs a
 /// connection, whose opening costs the node as much as several reads.
@@ -56,47 +56,61 @@ pub struct AdmittedAttempt<'t> {
     is_revocable: bool,
 }
 
-/// Asks whether the target may get a request. `None`: admission does not apply. On a detour, the node that forwards
-/// the request decides.
+/// What admission knows of an attempt.
+#[derive(Debug, Clone, Copy)]
+pub struct AttemptFacts {
+    /// What the request costs the node.
+    pub kind: RequestKind,
+    /// The partition of the request's key.
+    pub partition: Partition,
+    /// The request has had no earlier attempt.
+    pub is_first: bool,
+    /// The request has waited for a hold, a queue or a retry.
+    pub has_waited: bool,
+    /// Whether an earlier copy may have taken effect.
+    pub delivery: Delivery,
+}
+
+/// Asks whether a storage node may get a request. `None`: admission is turned off.
 ///
 /// # Errors
 /// [`Reason::NodeOverloaded`], or [`Reason::Overloaded`] if the requests wait for this process's own CPU time.
 #[inline]
 pub fn admit<'t>(
     dispatcher: &Dispatcher,
-    request: &RoutedRequest<'_>,
-    target: &'t AttemptTarget,
-    kind: impl FnOnce() -> RequestKind,
+    (pool, target): (&Pool, &'t Node),
+    attempt: AttemptFacts,
 ) -> Result<Option<AdmittedAttempt<'t>>, Reason> {
-    if request.pool.is_plain || target.is_detour || dispatcher.overload_wait.is_zero() {
+    if dispatcher.overload_wait.is_zero() {
         return Ok(None);
     }
-    let (kind, node) = (kind(), &target.node.admission);
-    let cell = &**node.controls[kind as usize].get_or_init(|| kind.new_control(&target.node));
-    let (mut control, partition) = (cell.borrow_mut(), request.partition);
+    let AttemptFacts { kind, partition, .. } = attempt;
+    let node = &target.admission;
+    let cell = &**node.controls[kind as usize].get_or_init(|| kind.new_control(target));
+    let mut control = cell.borrow_mut();
     control.set_wait_max(dispatcher.overload_wait);
     let cpu_use = CpuUse::latest();
     let is_short = cpu_use.is_some_and(CpuUse::is_short);
     control.set_floor(kind.floor(is_short));
-    if request.progress.attempts == 1 {
+    if attempt.is_first {
         // Only a storage node publishes its use of CPU time, which it shares with its own backlog. A proxy that the connections
         // of a flood saturate for a moment must still refuse early.
         let is_delayed = || is_short || (cpu_use.is_some() && intake::delays_arrivals());
-        let is_delayed_client = request.pool.clients.borrow_mut().record_request(is_delayed);
+        let is_delayed_client = pool.clients.borrow_mut().record_request(is_delayed);
         if is_delayed_client {
             control.record_delayed_client();
         }
     }
     // Only its repeat finds out whether a write was applied.
-    let is_refusable = request.progress.delivery == Delivery::NotSent;
+    let is_refusable = attempt.delivery == Delivery::NotSent;
     if is_refusable && !control.admits(partition, || dispatcher.now()) {
         if is_short || intake::is_saturated() {
             return Err(Reason::Overloaded);
         }
-        target.node.metrics.overload_refusal();
+        target.metrics.overload_refusal();
         return Err(Reason::NodeOverloaded);
     }
-    control.begin(partition, !request.progress.has_waited);
+    control.begin(partition, !attempt.has_waited);
     // A saturated worker reads each response late, so its nodes are no longer near.
     let is_near_read = kind == RequestKind::Read && control.fastest() < NEAR && !intake::is_saturated();
     let window = if is_short && kind != RequestKind::Upload {
@@ -153,26 +167,29 @@ impl<'t> AdmittedAttempt<'t> {
         Ok(permit)
     }
 
-    /// Records that the node has served the request.
+    /// Records that the node has served a request that may take `time_max`.
     #[inline]
-    pub fn record_service(self, dispatcher: &Dispatcher, request: &RoutedRequest<'_>, upload: &impl Upload) {
-        let started = request.progress.attempt_started;
-        let upload = upload.client_delay_until().map_or(Duration::ZERO, |end| end - started);
-        let wait = (clock::now() - started).saturating_sub(upload);
+    pub fn record_service(
+        self,
+        dispatcher: &Dispatcher,
+        pool: &Pool,
+        times: ServiceTimes,
+        time_max: Duration,
+    ) {
         let mut control = self.control.borrow_mut();
-        let clients = &mut request.pool.clients.borrow_mut();
-        control.record_service_of(clients, dispatcher.now(), ServiceTimes { upload, wait });
+        let clients = &mut pool.clients.borrow_mut();
+        control.record_service_of(clients, dispatcher.now(), times);
         // A backlog that does not grow is a delay, as long as its requests meet their deadlines.
-        if dispatcher.is_nearly_full() || wait > request.limits.total / 2 {
+        if dispatcher.is_nearly_full() || times.wait > time_max / 2 {
             control.record_full();
         }
     }
 
     /// Records that the node has refused the request at a limit of its own.
     #[cold]
-    pub fn record_busy(self, target: &AttemptTarget) {
+    pub fn record_busy(self, target: &Node) {
         self.control.borrow_mut().record_full();
-        target.node.metrics.overload_refusal();
+        target.metrics.overload_refusal();
     }
 }
 
@@ -180,6 +197,14 @@ impl Drop for AdmittedAttempt<'_> {
     #[inline]
     fn drop(&mut self) {
         self.control.borrow_mut().end(self.partition);
+    }
+}
+
+impl Node {
+    /// Whether requests of any kind have queued at the node since this time.
+    #[must_use]
+    pub fn is_backlogged(&self, since: Duration) -> bool {
+        self.shared.admission.get().is_some_and(|kinds| kinds.iter().any(|kind| kind.is_backlogged(since)))
     }
 }
 

@@ -1,23 +1,21 @@
-//! New keys avoid a server that has more than its share of the open requests. Known keys stay at their server.
+//! The open requests and the known keys by which `busy` chooses. [`Chooser::unless_busy`] has the rule for new keys.
 //!
-//! *Source*: consistent hashing with bounded loads (Mirrokni, Thorup and Zadimoghaddam 2018). There a key returns to its
-//! owner when the load falls. Here it stays, because its state is at the other server by then.
+//! [`Chooser::unless_busy`]: ringway_choice::Chooser::unless_busy
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ringway_choice::NodeLoads as _;
-use ringway_choice::spread::overflow_rank;
+use ringway_choice::{Chooser, Usability};
 use ringway_net::clock;
-use ringway_topology::{Health, Map, NodeEntry, NodeId, NodeIndex, Partition, Phase};
+use ringway_topology::{NodeEntry, NodeId, Partition};
 use tokio::time::Instant;
 
 use crate::dispatcher::Dispatcher;
 use crate::pool::Pool;
-use crate::ramp::SharedRamp;
+use crate::preferred_server::PreferredServer;
 use crate::recent::RecentMap;
-use crate::request::PreferredServer;
+use crate::worker_view::WorkerView;
 
 /// A route remembers the servers of at least this many keys, and of at most twice as many.
 pub const KNOWN_KEYS_MIN: usize = 100_000;
@@ -82,35 +80,24 @@ impl Pool {
         let mut open = self.count_open();
         open.key = hash.map(|hash| (Arc::clone(route), hash, options.remember));
         let server = self.with_map_and_health(|map, _, health| {
-            let is_up = |(index, node): &(NodeIndex, &NodeEntry)| {
-                !matches!(node.health, Health::Dead | Health::Left)
-                    && !self.nodes.is_spared(*index, dispatcher.now())
-            };
+            let view = WorkerView { dispatcher, pool: self };
+            let partition = key.map_or(Partition(0), |(_, partition)| partition);
+            let mut chooser = Chooser::for_read(self.kind(map), (map, health), partition, &view);
+            chooser.now = dispatcher.now();
+            match key {
+                Some(_) => {
+                    chooser.interim = self.ramp.interim((map, health), partition, false).map(|it| it.node)
+                }
+                None => chooser.coin = dispatcher.random_word(),
+            }
             let mut loads = self.source.loads().lock();
             let known = hash.into_iter().flat_map(|hash| loads.known(route, hash));
-            let known = known.filter_map(|server| map.node_by_id(server)).find(is_up);
-            let server = match known {
-                Some((_, node)) => node,
-                None => {
-                    let servers = (0..).map(NodeIndex).zip(map.nodes()).filter(is_up);
-                    let mut servers: Vec<_> =
-                        servers.filter(|(_, node)| node.phase == Phase::Active).collect();
-                    match key {
-                        Some((hash, partition)) => {
-                            servers.retain(|(_, node)| !self.ramp.is_awaited(node, partition));
-                            let interim =
-                                self.ramp.interim((map, health), partition, false).map(|it| it.node);
-                            let owners = map.owners(partition);
-                            let first = [interim, owners.primary(), map.stand_in(partition)];
-                            let order = first.iter().flatten().chain(owners.as_slice());
-                            let with_room =
-                                loads.first_with_room(map, &servers, (hash, order), options.above_percent);
-                            with_room.or_else(|| loads.least_loaded(&servers, hash, &self.ramp))?
-                        }
-                        None => loads.least_loaded(&servers, dispatcher.random_word(), &self.ramp)?,
-                    }
-                }
-            };
+            let mut known = known.filter_map(|server| map.node_by_id(server)).map(|(index, _)| index);
+            let index = known.find(|index| chooser.usability(*index) >= Usability::KnownKeys).or_else(|| {
+                chooser.unless_busy(key.map(|(hash, _)| hash), options.above_percent, |it| loads.open_at(it))
+            });
+            drop(known);
+            let server = map.node(index?)?;
             loads.begin(&mut open, &server.id);
             Some(PreferredServer(PreferredServer::hash_of(map, &server.id)))
         })?;
@@ -127,44 +114,6 @@ impl SharedLoads {
 impl Loads {
     fn open_at(&self, server: &NodeEntry) -> u64 {
         self.open.get(&server.id).copied().unwrap_or(0)
-    }
-
-    /// The first server with room in the order of a key: its owners, then the others by a hash. All proxies have this order.
-    fn first_with_room<'m, 'o>(
-        &self,
-        map: &Map,
-        servers: &[(NodeIndex, &'m NodeEntry)],
-        (hash, owners): (u64, impl Iterator<Item = &'o NodeIndex> + Clone),
-        above_percent: u32,
-    ) -> Option<&'m NodeEntry> {
-        let weights: u64 = servers.iter().map(|(_, node)| u64::from(node.weight.get())).sum();
-        let all_open: u64 = servers.iter().map(|(_, node)| self.open_at(node)).sum();
-        let has_room = |(_, node): &&(NodeIndex, &NodeEntry)| {
-            let limit = (all_open + 1) * u64::from(node.weight.get()) * u64::from(above_percent);
-            self.open_at(node) == 0 || (self.open_at(node) + 1) * weights * 100 <= limit
-        };
-        let rank = |(index, node): &&(NodeIndex, &NodeEntry)| {
-            let position = owners.clone().position(|owner| owner == index).unwrap_or(usize::MAX);
-            (position, overflow_rank(PreferredServer::hash_of(map, &node.id), hash))
-        };
-        servers.iter().filter(has_room).min_by_key(rank).map(|(_, node)| *node)
-    }
-
-    /// The server with the fewest open requests for its weight. `start` decides among equal ones, by their weights.
-    fn least_loaded<'m>(
-        &self,
-        servers: &[(NodeIndex, &'m NodeEntry)],
-        start: u64,
-        ramp: &SharedRamp,
-    ) -> Option<&'m NodeEntry> {
-        let mut sums = servers.iter().scan(0, |sum, (_, node)| {
-            *sum += ramp.weight(node);
-            Some(*sum)
-        });
-        let turn = start % sums.clone().last()?;
-        let (before, after) = servers.split_at(sums.position(|sum| turn < sum).unwrap_or(0));
-        let load = |node: &&NodeEntry| (self.open_at(node) << 30) / ramp.weight(node);
-        after.iter().chain(before).map(|(_, node)| *node).min_by_key(load)
     }
 
     /// The servers that routes remember for a key, first that of this route. So routes that share keys share their servers.

@@ -15,7 +15,6 @@ use crate::hold::{HoldOptions, SharedHoldCapacity};
 use crate::log_gate::{FailedRequest, LogGate};
 use crate::metrics::WorkerMetrics;
 use crate::pool::{Pool, PublishedPool};
-use crate::timer_pool::TimerPool;
 
 /// What all workers dispatch by until the next reload.
 #[derive(Debug)]
@@ -48,15 +47,16 @@ pub struct Dispatcher {
     pub connections: Rc<UpstreamPools>,
     /// The worker's counters.
     pub metrics: WorkerMetrics,
-    pub(crate) timers: TimerPool,
-    pub(crate) hold: HoldOptions,
+    /// [`PublishedDispatch::hold`].
+    pub hold: HoldOptions,
     /// [`PublishedDispatch::hold_capacity`].
     pub hold_capacity: SharedHoldCapacity,
     pub(crate) overload_wait: Duration,
-    pub(crate) zone: Option<ZoneName>,
+    /// [`PublishedDispatch::zone`].
+    pub zone: Option<ZoneName>,
     /// Maximum number of requests that one ordinary server may have: one on each connection, and as many that wait for a
     /// connection. So a server that hangs does not use up the places that requests for all servers share.
-    pub(crate) requests_per_node_max: u32,
+    pub requests_per_node_max: u32,
     worker: WorkerPlaces,
     random: Cell<u64>,
     log: LogGate,
@@ -129,7 +129,6 @@ impl Dispatcher {
             published_pools: published.pools.clone(),
             connections,
             metrics,
-            timers: TimerPool::default(),
             hold: published.hold.clone(),
             hold_capacity: Arc::clone(&published.hold_capacity),
             overload_wait: published.overload_wait,
@@ -163,7 +162,7 @@ impl Dispatcher {
     /// Counts a request as open. `false` if its pool has too many open requests. If there is one pool, all places are its
     /// own.
     #[inline]
-    pub(crate) fn begin_request(&self, pool: &Pool, started: Instant) -> bool {
+    pub fn begin_request(&self, pool: &Pool, started: Instant) -> bool {
         let places_max = if pool.is_only { usize::MAX } else { self.worker.open_requests_max };
         let is_admitted = pool.begin_request(places_max);
         if is_admitted {

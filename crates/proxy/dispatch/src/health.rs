@@ -32,7 +32,7 @@ pub(crate) type BackendList = Arc<[Arc<SharedBackend>]>;
 
 /// One backend at one address.
 #[derive(Debug, Default)]
-pub(crate) struct SharedBackend {
+pub struct SharedBackend {
     /// Whether `health` differs from the default. Requests to a healthy backend read only this flag.
     has_record: AtomicBool,
     health: ArcSwap<BackendHealth>,
@@ -105,7 +105,7 @@ impl SharedBackend {
 
     /// Whether the record meets a condition that the default does not meet.
     #[inline(always)]
-    pub(crate) fn is(&self, condition: impl FnOnce(&BackendHealth) -> bool) -> bool {
+    pub fn is(&self, condition: impl FnOnce(&BackendHealth) -> bool) -> bool {
         self.has_record() && condition(&self.health())
     }
 
@@ -116,7 +116,7 @@ impl SharedBackend {
 
     /// Changes the record. `change` may run twice.
     #[cold]
-    pub(crate) fn change<T>(&self, change: impl Fn(&mut BackendHealth) -> T) -> T {
+    pub fn change<T>(&self, change: impl Fn(&mut BackendHealth) -> T) -> T {
         let before = self.health();
         let mut after = before;
         let result = change(&mut after);
@@ -133,7 +133,7 @@ impl SharedBackend {
 
     /// [`Self::change`] for good news, which cannot change the default.
     #[inline(always)]
-    pub(crate) fn improve(&self, change: impl Fn(&mut BackendHealth)) {
+    pub fn improve(&self, change: impl Fn(&mut BackendHealth)) {
         if self.has_record() {
             self.change(change);
         }

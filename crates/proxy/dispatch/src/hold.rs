@@ -1,24 +1,17 @@
-//! Holding a request until its partition can be served. Holds are bounded, and a change of the partition ends them
-//! early.
+//! The capacity for held requests, and the wait for a change of their partition.
 
 use std::net::SocketAddr;
-use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use ringway_choice::{HoldCapacity, HoldLimits, Reason, hold, verdict};
+use ringway_choice::{HoldCapacity, HoldLimits, Reason};
 use ringway_net::random::ordered;
-use ringway_topology::{Epoch, Health, Map, NodeId, Ownership, Partition, StoreId};
+use ringway_topology::{Epoch, Health, Map, NodeId, Partition, StoreId};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use crate::choose::AttemptTarget;
 use crate::dispatcher::Dispatcher;
 use crate::metrics::HoldGuard;
-use crate::nodes::Node;
-use crate::pool::Pool;
-use crate::request::RoutedRequest;
-use crate::retry_facts::is_target_outdated;
 
 /// The process's capacity for held requests. The lock costs little: only requests that have to wait take it.
 pub type SharedHoldCapacity = Arc<Mutex<HoldCapacity>>;
@@ -49,7 +42,7 @@ pub struct HeldRequest {
     /// The time at which the hold expires and the request gets an error.
     pub until: Instant,
     /// Number of pauses so far. It determines the length of the next pause.
-    pub(crate) pauses: u32,
+    pub pauses: u32,
     _guard: HoldGuard,
 }
 
@@ -75,81 +68,17 @@ impl Drop for HeldRequest {
     }
 }
 
-/// Holds the request until another attempt is worthwhile.
-///
-/// *Errors*: the reason for the client, if the request cannot be held, or its hold or its deadline expires.
-#[cold]
-pub async fn hold_request(
-    dispatcher: &Dispatcher,
-    request: &mut RoutedRequest<'_>,
-    bytes: usize,
-    target: Option<&AttemptTarget>,
-    cause: Reason,
-) -> Result<(), Reason> {
-    let pool = request.pool;
-    pool.source.want_map();
-    let held = match request.held.take() {
-        Some(held) => held,
-        // The router that sent the request holds it.
-        None if dispatcher.hold.time.is_zero() || request.progress.is_forwarded => return Err(cause),
-        None => HeldRequest::enter(dispatcher, pool.hold_share(request.partition), bytes)?,
-    };
-    let held = request.held.insert(held);
-    request.progress.held_since = Some(held.since);
-    let claimed = pool.with_map(|map| map.settings().ownership == Ownership::Claimed);
-    // The last attempts decide the error, so the end of a hold has the usual pauses.
-    let has_time = Instant::now() + hold::FAILOVER_PAUSE_MAX * 2 < held.until;
-    let has_asked_replica = claimed && target.is_some_and(|target| target.is_detour);
-    let lost_primary =
-        if has_asked_replica && has_time { refusing_primary(pool, request.partition) } else { None };
-    let pause = match cause {
-        _ if lost_primary.is_some() => hold::failover_pause(dispatcher.random_word()),
-        Reason::Misdirected if !claimed => {
-            verdict::misdirected_pause(request.misdirected_count, dispatcher.random_word())
-        }
-        _ => hold::backoff(held.pauses, dispatcher.random_word()),
-    };
-    held.pauses += 1;
-    let (until, partition) = (held.until, request.partition);
-    // After a hold, newer claims are counted from 0 again.
-    if claimed {
-        request.misdirected_count = 0;
-    }
-
-    if target.is_some_and(|target| is_target_outdated(request, target)) {
-        return Ok(());
-    }
-    let view = || pool.with_map(|map| PartitionView::of(map, partition));
-    let awaited = lost_primary.as_ref().or(target.map(|target| &target.node));
-    let recovery_notify = awaited.map(|node| node.pool.recovered());
-    let map_changes = pool.map_changes.clone();
-    let wake_reason =
-        wait_for_change(map_changes, view, recovery_notify, pause, until.min(request.deadline())).await;
-    match wake_reason {
-        WakeReason::Changed | WakeReason::Recovered | WakeReason::Paused => Ok(()),
-        WakeReason::Expired if request.deadline() < until => Err(Reason::Deadline),
-        WakeReason::Expired => {
-            let owner = target.and_then(|target| pool.health_of(&target.node)).unwrap_or(Health::Unknown);
-            Err(hold::expired_hold_reason(cause, owner, claimed))
-        }
-    }
-}
-
-/// The primary of a partition, if it takes no connections.
-fn refusing_primary(pool: &Pool, partition: Partition) -> Option<Rc<Node>> {
-    let primary = pool.with_map(|map| pool.nodes.at(map.owners(partition).primary()?))?;
-    primary.pool.outage().is_some().then_some(primary)
-}
-
 /// Everything in the map that matters about one partition. A held request waits until this changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct PartitionView {
+pub struct PartitionView {
     epoch: Epoch,
     owners: Vec<(NodeId, StoreId, SocketAddr, Health)>,
 }
 
 impl PartitionView {
-    pub(crate) fn of(map: &Map, partition: Partition) -> Self {
+    /// The view of a partition in this map.
+    #[must_use]
+    pub fn of(map: &Map, partition: Partition) -> Self {
         let owners = map.owners(partition);
         let nodes = owners.as_slice().iter().filter_map(|index| map.node(*index));
         let owners = nodes.map(|n| (n.id.clone(), n.store, n.data, n.health)).collect();

@@ -1,15 +1,10 @@
-//! The pools of a worker and what each attempt does with them, whatever the protocol of the requests.
+//! The pools of a worker and their backends, for all protocols.
 //!
-//! On the path from gossip to the owner (docs/internals/architecture.md): the state of steps 4 and 5. It reads the
-//! snapshot, asks `ringway-choice`, and records how each attempt ends.
+//! On the path from gossip to the owner (docs/internals/architecture.md): the state of steps 3 to 5. A [`Pool`] reads the
+//! snapshot, and a [`WorkerView`] tells `ringway-choice` what the worker knows beyond the map.
 //!
-//! All protocols share the pools, connections, metrics and the access log. The loop that sends a request is in
-//! `ringway-proxy`. It makes these calls:
-//!
-//! 1. It makes a [`RoutedRequest`] for a partition of a [`Pool`], and opens it.
-//! 2. For each attempt, it calls [`choose()`], sends the request [`within_limits`], and tells [`record_answer`] or
-//!    [`record_failure`] how that ended.
-//! 3. It drops the [`RoutedRequest`] when the client has the response.
+//! HTTP and Redis share the pools, connections, metrics and the access log. This crate knows no request: the state of
+//! an HTTP request and the loop that sends it are in `ringway-proxy`.
 //!
 //! # Invariants
 //!
@@ -18,20 +13,14 @@
 //!   unless it is held, dials, or changes a verdict; its node is slow or names a newer claim; its route has `busy`; or its
 //!   pool has rooms, `queue` or requests without a key.
 //! - A verdict on a backend belongs to the process (`health.rs`).
-//! - An attempt chooses its owner from one snapshot of the map. A retry uses the newest one.
-//! - A request that a node may have processed is sent again only if a second copy does no harm and the whole request is
-//!   still in memory.
 //!
 //! # Where to start reading
 //!
-//! `choose.rs` and `outcome.rs` have the two ends of an attempt. `ringway-choice` has the pure rules behind both.
+//! `dispatcher.rs` has the state of a worker, `pool.rs` that of a pool, and `nodes.rs` that of a backend.
 
 pub mod access_log;
 mod admission;
 pub mod busy;
-mod choose;
-pub mod debug_log;
-mod detour;
 pub mod dispatcher;
 pub mod feed;
 mod health;
@@ -41,43 +30,33 @@ pub mod lanes;
 pub mod log_gate;
 pub mod metrics;
 pub mod nodes;
-pub mod outcome;
 mod own_address;
 mod owner_history;
-pub mod owner_wait;
 pub mod pool;
+mod preferred_server;
 pub mod protocol;
 pub mod queue;
 mod ramp;
 mod recent;
 pub mod release;
-pub mod request;
-pub mod retry_facts;
 pub mod rooms;
 mod spread;
-pub mod time_limits;
-mod timer_pool;
 mod withdrawal;
+mod worker_view;
 
-pub use admission::{AdmittedAttempt, RequestKind, admit};
+pub use admission::{AdmittedAttempt, AttemptFacts, RequestKind, admit};
 pub use busy::{BusyOptions, KNOWN_KEYS_MIN, OpenAtServer};
-pub use choose::{AttemptTarget, choose};
-pub use debug_log::Wait;
 pub use dispatcher::{Dispatcher, PublishedDispatch};
 pub use feed::MapFeed;
-pub use health::{Probe, SharedBackends};
+pub use health::{Probe, SharedBackend, SharedBackends};
 pub use hints::{ClaimQueue, NodeClaim};
 pub use log_gate::FailedRequest;
 pub use nodes::{Node, Nodes};
-pub use outcome::{
-    AttemptFailure, NodeRefusal, ResponseKind, record_answer, record_diversion, record_end_of_resends,
-    record_failure, record_open_answer,
-};
 pub use own_address::is_own_address;
-pub use pool::{Pool, PoolHold, PoolOptions, PoolSource, PublishedPool, StreamTimeouts};
+pub use pool::{Pool, PoolHold, PoolOptions, PoolSource, PublishedPool, RequestLimits, StreamTimeouts};
+pub use preferred_server::PreferredServer;
 pub use protocol::{CommitFailure, KeyLocation, PoolProtocol, PoolTraits};
 pub use queue::Place;
 pub use ramp::SharedRamp;
 pub use recent::RecentMap;
-pub use request::{NamedAffinity, PreferredServer, RequestLimits, RequestProgress, RoutedRequest};
-pub use time_limits::{Upload, within_limits};
+pub use worker_view::WorkerView;

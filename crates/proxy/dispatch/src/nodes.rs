@@ -20,7 +20,7 @@ use crate::health::{BackendList, Probe, SharedBackend, SharedBackends};
 use crate::lanes::Lanes;
 use crate::metrics::worker::EJECTED_FAILING;
 use crate::metrics::worker::FailureCause;
-use crate::metrics::{NodeMetrics, Observation, StatusClass, WorkerMetrics};
+use crate::metrics::{NodeMetrics, WorkerMetrics};
 use crate::owner_history::OwnerHistory;
 use crate::pool::{PoolSource, PublishedPool, Transport};
 use crate::queue::BackendQueue;
@@ -69,7 +69,8 @@ pub struct Node {
     pub id: NodeId,
     /// Where the node takes requests.
     pub addr: SocketAddr,
-    pub(crate) metrics: NodeMetrics,
+    /// The worker's counters for this node.
+    pub metrics: NodeMetrics,
     /// The connections to the node.
     pub pool: Rc<NodePool>,
     /// Further connections, which requests share.
@@ -77,7 +78,8 @@ pub struct Node {
     pub(crate) admission: NodeAdmission,
     /// Empty unless the pool has a queue.
     pub(crate) queue: OnceCell<Arc<BackendQueue>>,
-    pub(crate) shared: Arc<SharedBackend>,
+    /// What all workers know of this node.
+    pub shared: Arc<SharedBackend>,
 }
 
 impl Nodes {
@@ -247,7 +249,7 @@ impl Nodes {
     /// Another node that may forward requests to `primary`. `random` chooses among the nodes that look healthy, because not
     /// every node can forward requests, or reaches the primary.
     #[cold]
-    pub(crate) fn detour_to(&self, primary: &Node, health: HealthView, random: u64) -> Option<Rc<Node>> {
+    pub fn detour_to(&self, primary: &Node, health: HealthView, random: u64) -> Option<Rc<Node>> {
         let map = Arc::clone(&self.table.borrow().map);
         let nodes = map.nodes();
         let start = random as usize % nodes.len().max(1);
@@ -281,7 +283,7 @@ impl Node {
     /// Whether this router has not reached the node for so long that other nodes should forward its requests. Reads the
     /// clock only if the last connection failed.
     #[inline]
-    pub(crate) fn is_out_of_reach(&self, now: impl FnOnce() -> Duration) -> bool {
+    pub fn is_out_of_reach(&self, now: impl FnOnce() -> Duration) -> bool {
         self.pool.outage().is_some()
             && self.shared.is(|health| health.outlier().has_failed_for(DETOUR_AFTER, now()))
     }
@@ -304,41 +306,10 @@ impl Node {
         self.shared.improve(BackendHealth::record_whole_body);
     }
 
-    /// Counts a response to a request that only this node can serve, so that it needs no choice and no outliers.
-    #[inline]
-    pub fn count_answer(&self, status: StatusClass, elapsed: impl Into<Observation>) {
-        self.metrics.answer(status, elapsed);
-    }
-
-    /// Marks a response that was counted as an expected error.
-    pub fn count_expected_error(&self) {
-        self.metrics.expected_error();
-    }
-
-    /// Marks an error that was counted for a response that broke off.
-    pub fn count_broken_error(&self) {
-        self.metrics.broken_error();
-    }
-
-    /// Marks a response that was counted as one to a request that has returned to this process.
-    pub fn count_loop(&self) {
-        self.metrics.request_loop();
-    }
-
-    /// Counts such a request that got no response.
-    pub fn count_failure(&self, elapsed: Duration) {
-        self.metrics.failure(elapsed);
-    }
-
     /// Counts a response that had not ended at its deadline. The node has sent no error.
     pub fn count_expired(&self, elapsed: Duration) {
         self.metrics.failure(elapsed);
         self.metrics.note_failure(FailureCause::Backend(ringway_choice::Reason::Deadline.into()));
-    }
-
-    /// Counts a request whose client has left while the node had not responded.
-    pub fn count_abandoned(&self) {
-        self.metrics.abandoned();
     }
 
     /// Makes a request the probe, if the node needs one. Keep the result until the attempt's end is recorded. It is

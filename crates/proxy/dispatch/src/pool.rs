@@ -12,10 +12,12 @@ use std::time::Duration;
 
 use ringway_choice::admission::{RouterClients, WorkerClients};
 use ringway_choice::queue::QueueOptions;
-use ringway_choice::{BudgetOptions, HealthView, NodeLoads, OutlierOptions, PoolKind, RetryBudget};
+use ringway_choice::{
+    BudgetOptions, HealthView, NodeLoads, OutlierOptions, PoolKind, RetryBudget, Usability, usability,
+};
 use ringway_net::tls::{NodeProtocol, UpstreamTls};
 use ringway_net::upstream::UpstreamPools;
-use ringway_topology::{Health, Map, NodeEntry, NodeId, NodeIndex, Partition, SnapshotReader};
+use ringway_topology::{Map, NodeEntry, NodeId, NodeIndex, Partition, SnapshotReader};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -30,7 +32,6 @@ use crate::owner_history::OwnerHistory;
 use crate::queue::PoolQueues;
 use crate::ramp::SharedRamp;
 use crate::release::ReleaseGates;
-use crate::request::RequestLimits;
 use crate::rooms::Rooms;
 use crate::spread::PoolSpread;
 
@@ -78,6 +79,15 @@ pub struct StreamTimeouts {
     pub head: Option<Duration>,
     /// The longest pause inside a request or a response.
     pub idle: Option<Duration>,
+}
+
+/// How long a request may take.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RequestLimits {
+    /// From the arrival of the request to the begin of its response.
+    pub total: Duration,
+    /// From the begin of an attempt to the begin of the node's response.
+    pub attempt: Duration,
 }
 
 /// How connections to a pool's servers are made.
@@ -407,10 +417,12 @@ pub struct Pool {
     /// Whether a key may go to another node than its first owner. Storage nodes have their own rules for that.
     pub has_failover: bool,
     checks_responses: bool,
-    pub(crate) source: PoolSource,
+    /// The map of the pool, and what all workers know of the pool.
+    pub source: PoolSource,
     /// [`PoolSource::ramp`].
     pub ramp: Arc<SharedRamp>,
-    pub(crate) has_slow_start: bool,
+    /// Whether [`PoolOptions::slow_start`] is set.
+    pub has_slow_start: bool,
     /// Whether [`PoolOptions::queue`] is set.
     pub has_queue: bool,
     /// [`QueueOptions::time`].
@@ -496,7 +508,7 @@ impl Pool {
         PoolKind::of(map, self.is_plain, self.has_failover)
     }
 
-    /// Whether a server has stopped responding to the requests for this [page](crate::RoutedRequest::page) only, or with
+    /// Whether a server has stopped responding to the requests for this page only, or with
     /// `None` for all pages. Health checks that need a response know better.
     #[must_use]
     pub fn is_silent(&self, node: NodeIndex, page: Option<u32>) -> bool {
@@ -562,7 +574,7 @@ impl Pool {
     }
 
     /// Queue for claims that nodes name in a refusal.
-    pub(crate) fn claims(&self) -> &ClaimQueue {
+    pub fn claims(&self) -> &ClaimQueue {
         &self.source.feed().claims
     }
 
@@ -579,14 +591,14 @@ impl Pool {
         true
     }
 
-    /// Ends a request that [`Self::begin_request`] has counted.
+    /// Ends a request that [`Dispatcher::begin_request`](crate::Dispatcher::begin_request) has counted.
     #[inline]
-    pub(crate) fn end_request(&self) {
+    pub fn end_request(&self) {
         self.open_requests.set(self.open_requests.get() - 1);
         self.all_open_requests.set(self.all_open_requests.get() - 1);
     }
 
-    /// Number of requests that have begun and not ended ([`RoutedRequest`](crate::RoutedRequest)).
+    /// Number of requests that have begun and not ended.
     #[must_use]
     pub fn open_requests(&self) -> usize {
         self.open_requests.get()
@@ -600,7 +612,7 @@ impl Pool {
 
     /// The number under which a held request counts in [`HoldCapacity`](ringway_choice::HoldCapacity), where one partition
     /// takes half of the room at most. One of several pools counts like one partition.
-    pub(crate) fn hold_share(&self, partition: Partition) -> Partition {
+    pub fn hold_share(&self, partition: Partition) -> Partition {
         if self.is_only || self.name.is_none() { partition } else { Partition(u32::MAX - self.index) }
     }
 
@@ -650,18 +662,15 @@ impl Pool {
     ///
     /// Nodes get such requests in proportion to their partitions, that is to their weight.
     #[cold]
-    pub(crate) fn any_partition(&self, failed: Option<&NodeId>, now: Duration, random: u64) -> Partition {
+    pub fn any_partition(&self, failed: Option<&NodeId>, now: Duration, random: u64) -> Partition {
         let start = random >> 32;
         self.with_map(|map| {
             let count = u64::from(map.settings().partitions.get());
             let is_healthy = |partition: &Partition| {
-                let owners = map.owners(*partition);
-                let Some((index, node)) = owners.primary().and_then(|index| Some((index, map.node(index)?)))
-                else {
-                    return false;
-                };
-                let is_alive = matches!(node.health, Health::Alive | Health::Unknown);
-                is_alive && failed != Some(&node.id) && self.nodes.admits(index, now)
+                map.owners(*partition).primary().is_some_and(|primary| {
+                    let has_failed = map.node(primary).is_some_and(|node| failed == Some(&node.id));
+                    !has_failed && usability(map, primary, &*self.nodes, now) == Usability::AllRequests
+                })
             };
             let nth = |step: u64| Partition(((start + step) % count) as u32);
             (0..count.min(ANY_PARTITION_TRIES_MAX)).map(nth).find(is_healthy).unwrap_or_else(|| nth(0))

@@ -16,7 +16,7 @@ use ringway_topology::Phase;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use crate::{AttemptTarget, Dispatcher, Node, Pool, RequestProgress, RoutedRequest};
+use crate::{Dispatcher, Node, Pool};
 
 /// A waiting request chooses its backend again after each such pause, and when it gets a place. No single event
 /// announces all causes: maps, tables, rooms, ejections, slow starts and clients that have closed.
@@ -85,35 +85,24 @@ struct BackendState {
     is_spared: bool,
 }
 
-/// Adds a wait to its request when it is dropped, so that the access log also has the wait of a client that has left.
-struct TimedWait<'p> {
-    progress: &'p mut RequestProgress,
-    since: Instant,
+/// Takes a place at a backend. `None`: the backend is full.
+#[must_use]
+pub fn try_open(pool: &Pool, node: &Node) -> Option<Place> {
+    let queue = pool.queue_of(node);
+    queue.change(FairQueue::try_open).then(|| Place(Arc::clone(queue)))
 }
 
-/// Takes a place at the target, unless the request has one from its wait or from a resent copy. `false`: the target is full.
-#[inline(never)]
-pub fn try_open(request: &mut RoutedRequest<'_>, target: &AttemptTarget) -> bool {
-    let queue = request.pool.queue_of(&target.node);
-    if request.place.get_mut().is_none() && queue.change(FairQueue::try_open) {
-        request.place.set(Some(Place(Arc::clone(queue))));
-    }
-    request.place.get_mut().is_some()
-}
-
-/// Puts a request into the line of its key. `has_new_key`: the proxy has made the key up.
+/// Puts a request into the line of its key's hash. The request has already `waited` in queues, and has `time_left`.
 #[cold]
 pub fn arrive(
     dispatcher: &Dispatcher,
-    request: &RoutedRequest<'_>,
-    node: &Rc<Node>,
-    has_new_key: bool,
+    (pool, node): (&Pool, &Rc<Node>),
+    key: Option<u64>,
+    (waited, time_left): (Duration, Duration),
 ) -> Arrival {
-    let pool = request.pool;
     let queue = Arc::clone(pool.queue_of(node));
     let cells = node.metrics.queue();
-    let is_keyless = has_new_key || request.progress.is_keyless;
-    let key = if is_keyless { LongestLine::KEYLESS } else { request.progress.hash };
+    let key = key.unwrap_or(LongestLine::KEYLESS);
     // A queue takes no more of the worker's places for requests than it leaves to the other backends.
     let must_not_grow = cells.waiting.value() as usize >= dispatcher.free_places(pool);
     let (sender, place) = oneshot::channel();
@@ -122,9 +111,8 @@ pub fn arrive(
     });
     let Some(((ticket, _refused), longest_line)) = in_line else { return Arrival::Place(Place(queue)) };
     cells.waiting.add(1);
-    let waited = Duration::from_micros(request.progress.queued_micros.into());
     // In a long line, each request would otherwise be sent too late, and the backend would work for nobody.
-    let wait_max = pool.queue_time.saturating_sub(waited).min(request.time_left() / 2);
+    let wait_max = pool.queue_time.saturating_sub(waited).min(time_left / 2);
     let since = Instant::now();
     Arrival::Waiting(Box::new(Waiter {
         node: Rc::clone(node),
@@ -143,10 +131,8 @@ impl Waiter {
     /// Waits for a place, for `RECHECK_PAUSE` at most.
     ///
     /// *Errors*: the queue has refused the request.
-    pub async fn wait(&mut self, progress: &mut RequestProgress) -> Result<Turn, Reason> {
-        progress.has_waited = true;
-        let timed = TimedWait { progress, since: Instant::now() };
-        let turn = match timeout_at(self.until.min(timed.since + RECHECK_PAUSE), &mut self.place).await {
+    pub async fn wait(&mut self) -> Result<Turn, Reason> {
+        let turn = match timeout_at(self.until.min(Instant::now() + RECHECK_PAUSE), &mut self.place).await {
             Ok(Ok(place)) => Ok(Turn::Place(place)),
             Ok(Err(_)) => Err(Reason::QueueFull),
             Err(_) if Instant::now() >= self.until => Err(Reason::QueueTimeout),
@@ -156,7 +142,6 @@ impl Waiter {
         if !self.is_refused && self.since.elapsed() >= (self.until - self.since) / 4 {
             self.queue.change(|rule| rule.note_long_wait(self.ticket));
         }
-        timed.progress.attempt_started = Instant::now();
         turn
     }
 
@@ -185,13 +170,6 @@ impl Drop for Waiter {
     fn drop(&mut self) {
         self.queue.change(|rule| rule.leave(self.ticket));
         self.node.metrics.queue().end_wait(self.since.elapsed(), self.is_refused, self.longest_line);
-    }
-}
-
-impl Drop for TimedWait<'_> {
-    fn drop(&mut self) {
-        let total = &mut self.progress.queued_micros;
-        *total = total.saturating_add(self.since.elapsed().as_micros().try_into().unwrap_or(u32::MAX));
     }
 }
 

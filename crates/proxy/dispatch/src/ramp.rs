@@ -70,9 +70,11 @@ impl SharedRamp {
         map.nodes().iter().filter_map(|node| percent(&node.id)).collect()
     }
 
+    /// Whether any partition waits for a slow start or for its rooms.
+    ///
     /// *Cost*: a load of memory that is rarely written.
     #[inline]
-    pub(crate) fn is_running(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         self.is_running.load(Ordering::Relaxed)
     }
 
@@ -90,7 +92,7 @@ impl SharedRamp {
     }
 
     /// [`Ramp::record_refusal`], unless the warming has only just begun: every request may be refused.
-    pub(crate) fn record_refusal(&self, id: &NodeId) {
+    pub fn record_refusal(&self, id: &NodeId) {
         if self.read(|ramp, now| ramp.percent(now, id)) != Some(Some(0)) {
             self.update(|ramp, now| ramp.record_refusal(now, id));
         }

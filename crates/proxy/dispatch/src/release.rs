@@ -12,7 +12,7 @@ use ringway_choice::hold::{RELEASE_SLOTS, release_wait_max};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
-use crate::request::RoutedRequest;
+use crate::pool::Pool;
 
 /// Each request waits this long for the other requests of its hold, which may have been held longer.
 const GATHER_TIME: Duration = Duration::from_millis(20);
@@ -30,27 +30,18 @@ struct Gate {
 
 /// The turn of a request, until it has a response.
 #[derive(Debug)]
-pub(crate) struct Release {
+pub struct Release {
     _gate: Arc<Gate>,
     _slot: Option<OwnedSemaphorePermit>,
 }
 
-/// Whether the request comes from a hold, and has not had its turn. A request that a node of the store has made wait finds
-/// the end of its hold by attempts, which have their own pauses. A queue sets the pace itself.
-#[inline]
-pub fn needs_turn(request: &RoutedRequest<'_>) -> bool {
-    request.progress.held_since.is_some()
-        && request.release.is_none()
-        && !request.pool.has_queue
-        && (request.pool.is_plain || request.held.is_none())
-}
-
-/// Waits until the server may get the request. The owner must be chosen again afterwards.
-#[cold]
-pub async fn wait_for_turn(request: &mut RoutedRequest<'_>, server: SocketAddr) {
-    let held = request.progress.held_since.map_or(Duration::ZERO, |since| since.elapsed());
-    let gate = request.pool.source.release_gates().of(server);
-    request.release = Some(Box::new(gate.pass(held, request.deadline()).await));
+impl Pool {
+    /// Waits until the server may get a request that was held for this time.
+    #[cold]
+    pub async fn wait_for_turn(&self, server: SocketAddr, held: Duration, deadline: Instant) -> Release {
+        let gate = self.source.release_gates().of(server);
+        gate.pass(held, deadline).await
+    }
 }
 
 impl ReleaseGates {

@@ -8,13 +8,12 @@ use std::time::Duration;
 
 use ringway_choice::candidates::Side;
 use ringway_choice::{HealthView, PickReason};
-use ringway_topology::{Map, NodeId, NodeIndex};
+use ringway_topology::{Map, NodeId, NodeIndex, Partition};
 use tokio::time::Instant;
 
 use crate::nodes::Node;
 use crate::pool::Pool;
 use crate::recent::RecentMap;
-use crate::request::RoutedRequest;
 
 /// A server is told a key's former owner for this long after a move.
 pub const FORMER_OWNER_TIME: Duration = Duration::from_secs(300);
@@ -172,22 +171,26 @@ impl Pool {
         Some(room)
     }
 
-    /// The address of the server that had the request's key before `server`, for [`FORMER_OWNER_TIME`] after a move. While
-    /// the key's first owner fails, that owner's address. `None` if the history shows that the server has left it.
+    /// The address of the server that had a key before `server`, for [`FORMER_OWNER_TIME`] after a move. While the key's
+    /// first owner fails, that owner's address. `None` if the history shows that the server has left it. `why`: the
+    /// reason for which `server` was chosen.
     #[must_use]
-    pub fn former_address(&self, request: &RoutedRequest<'_>, server: &Node) -> Option<SocketAddr> {
-        let hash = request.progress.hash;
+    pub fn former_address(
+        &self,
+        (hash, partition): (u64, Partition),
+        server: &Node,
+        why: Option<PickReason>,
+    ) -> Option<SocketAddr> {
         let moved = self.source.rooms().shard(hash).moved.get(hash).cloned();
         let of_room =
             moved.filter(|((_, address), at)| *address != server.addr && at.elapsed() < FORMER_OWNER_TIME);
-        let owner = self.with_map(|map| map.node(map.owners(request.partition).primary()?).cloned())?;
+        let owner = self.with_map(|map| map.node(map.owners(partition).primary()?).cloned())?;
         let history = self.owner_history();
-        let (id, address) =
-            of_room.map(|(former, _)| former).or_else(|| match request.progress.pick_reason {
-                _ if owner.id == server.id => history.former_owner(request.partition, &owner.id),
-                Some(PickReason::NextOwner | PickReason::StandIn) => Some((owner.id, owner.data)),
-                _ => owner.health.is_down().then_some((owner.id, owner.data)),
-            })?;
+        let (id, address) = of_room.map(|(former, _)| former).or_else(|| match why {
+            _ if owner.id == server.id => history.former_owner(partition, &owner.id),
+            Some(PickReason::NextOwner | PickReason::StandIn) => Some((owner.id, owner.data)),
+            _ => owner.health.is_down().then_some((owner.id, owner.data)),
+        })?;
         (!history.has_left_address(&id, address)).then_some(address)
     }
 }

@@ -1,12 +1,12 @@
 //! Applies [`Spread`] to a request. The result is an affinity, so retries and failover need no further rule.
 
 use ringway_choice::spread::{Spread, SpreadBackend, SpreadOptions};
-use ringway_choice::{Affinity, AffinityCause, Chooser};
-use ringway_topology::{Health, NodeIndex, Phase};
+use ringway_choice::{Chooser, Usability};
+use ringway_topology::NodeIndex;
 
-use crate::{Dispatcher, NamedAffinity, PreferredServer, RoutedRequest};
+use crate::{Pool, PreferredServer, WorkerView};
 
-/// One worker's counts for one pool.
+/// One worker's counts for one self.
 #[derive(Debug, Default)]
 pub(crate) struct PoolSpread {
     rule: Spread,
@@ -14,50 +14,46 @@ pub(crate) struct PoolSpread {
     map_stamp: u64,
 }
 
-impl RoutedRequest<'_> {
-    /// Counts a request of a route with `spread`, just before [`Self::open`]. Returns an affinity if the request should
-    /// leave the backend of its key. Without `options` it stays, as does a request for a room.
+impl Pool {
+    /// Counts a request of a route with `spread` for the key with this hash. `stamp` identifies the chooser's map.
+    ///
+    /// Returns another backend if the request should leave the one that the chooser gives. Without `options` it stays.
     pub fn count_for_spread(
         &self,
-        dispatcher: &Dispatcher,
+        (chooser, stamp): (&Chooser<'_, WorkerView<'_>>, u64),
+        key: u64,
         options: Option<SpreadOptions>,
-    ) -> Option<NamedAffinity> {
-        let pool = self.pool;
-        let key = self.progress.hash;
-        self.with_chooser(dispatcher, |chooser, stamp| {
-            let Chooser { map, health, now, .. } = *chooser;
-            let home = chooser.choose().node()?;
-            let has_failed = |node| pool.nodes.is_failing(node, now);
-            let PoolSpread { rule, map_stamp } = &mut *pool.spread.borrow_mut();
-            // No new map announces an ejection, or the end of a slow start.
-            if *map_stamp != stamp || rule.is_new_window() {
-                *map_stamp = stamp;
-                rule.set_backends(map.nodes().iter().zip(0..).map(|(node, index)| SpreadBackend {
-                    name: PreferredServer::hash_of(map, &node.id),
-                    weight: node.weight.get(),
-                    is_usable: node.phase == Phase::Active
-                        && node.health != Health::Suspect
-                        && health.admits(map, NodeIndex(index))
-                        && !has_failed(NodeIndex(index))
-                        && !pool.ramp.is_warming(node),
-                }));
+    ) -> Option<PreferredServer> {
+        let Chooser { map, partition, now, backends, .. } = *chooser;
+        let home = chooser.choose().node()?;
+        let has_failed = |node| self.nodes.is_failing(node, now);
+        let PoolSpread { rule, map_stamp } = &mut *self.spread.borrow_mut();
+        // No new map announces an ejection, or the end of a slow start.
+        if *map_stamp != stamp || rule.is_new_window() {
+            *map_stamp = stamp;
+            rule.set_backends(map.nodes().iter().zip(0..).map(|(node, index)| SpreadBackend {
+                name: PreferredServer::hash_of(map, &node.id),
+                weight: node.weight.get(),
+                is_usable: chooser.usability(NodeIndex(index)) == Usability::AllRequests
+                    && !has_failed(NodeIndex(index))
+                    && !self.ramp.is_warming(node),
+            }));
+        }
+        let is_hot = rule.count_key(key);
+        let chosen = match options {
+            Some(options) if is_hot => {
+                self.sampler(&backends.dispatcher.metrics).mark_next_as_spread();
+                let row = map.owners(partition);
+                let stand_in = map.stand_in(partition);
+                let owners = stand_in.iter().chain(row.as_slice()).copied();
+                rule.choose((key, home), owners, options, has_failed)
             }
-            let is_hot = rule.count_key(key);
-            let chosen = match options {
-                Some(options) if is_hot && !self.has_session() => {
-                    pool.sampler(&dispatcher.metrics).mark_next_as_spread();
-                    let row = map.owners(self.partition);
-                    let stand_in = map.stand_in(self.partition);
-                    let owners = stand_in.iter().chain(row.as_slice()).copied();
-                    rule.choose((key, home), owners, options, has_failed)
-                }
-                _ => home,
-            };
-            rule.count_backend(chosen);
-            if chosen == home {
-                return None;
-            }
-            Some(Affinity { backend: PreferredServer::at(map, chosen)?, cause: AffinityCause::Spread })
-        })
+            _ => home,
+        };
+        rule.count_backend(chosen);
+        if chosen == home {
+            return None;
+        }
+        PreferredServer::at(map, chosen)
     }
 }

@@ -72,7 +72,7 @@ impl TunnelNode {
 
 impl Pool {
     /// The health of a node, if it is listed.
-    pub(crate) fn health_of(&self, node: &Node) -> Option<Health> {
+    pub fn health_of(&self, node: &Node) -> Option<Health> {
         self.with_map(|map| map.node_by_id(&node.id).map(|(_, entry)| entry.health))
     }
 

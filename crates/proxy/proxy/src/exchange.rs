@@ -1,37 +1,47 @@
-//! What HTTP knows of one request between its attempts. [`RoutedRequest`] has the state that all protocols share.
+//! What HTTP knows of one request between its attempts. [`RoutedRequest`] has its pool, its attempts and its deadline.
 
 use std::cell::Cell;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::rc::Rc;
+use std::time::Duration;
 
 use http::{Method, Response, StatusCode, Version, header, request};
 use ringway_choice::Reason;
-use ringway_dispatch::{AttemptTarget, RequestProgress, RoutedRequest};
 use ringway_http::body::replayable::ReplayableBody;
 use ringway_http::body::{Body, ClientHandle};
 use ringway_http::http1::buffers;
 use ringway_http::http1::unparsed_head::{self, FieldLines};
 use ringway_http::upstream::{TunnelPermit, UpstreamBody, UpstreamResponseError};
 use ringway_http::websocket::Handshake;
+use tokio::time::Instant;
 
+use crate::attempts::choose::AttemptTarget;
+use crate::attempts::headers::{AttemptHeaders, AttemptRequest, ContractHeaders};
 use crate::grpc::{Call, Code, Deadline};
-use crate::layer::LayerCall;
+use crate::layer::{CallEnd, CallReport, LayerCall};
 use crate::limits::RouteLimits;
-use crate::metrics::MethodClass;
+use crate::metrics::worker::RouteCells;
+use crate::metrics::{MethodClass, RouteMetrics, StatusClass};
 use crate::options::RouteOptions;
+use crate::request::{RequestProgress, RoutedRequest};
 use crate::response::access_log::AccessLogLine;
 use crate::router_core::RouterCore;
 use crate::routing::front_door::Visit;
-use crate::routing::key::{self, RoutingHead, Sender};
+use crate::routing::head;
+use crate::routing::head::RoutingHead;
+use crate::routing::key::{self, Sender};
 use crate::routing::key_body::KeyBody;
 use crate::routing::other_server::OtherServerState;
 use crate::routing::reads::ReadConsistency;
 use crate::routing::session::ClientSession;
 use crate::routing::sticky::StickySession;
-use crate::routing::table::{NoPool, OpenRequest, TableKey};
-use crate::screening::headers::{AttemptHeaders, AttemptRequest, ContractHeaders, ScreeningResult};
+use crate::routing::table::{NoPool, OpenRequest};
+use crate::screening::headers::ScreeningResult;
 use crate::screening::ids::{TraceId, WriteId};
 use crate::trace::{self, Trace};
+
+/// The default of `upstream.head_timeout`.
+const PATIENT_ATTEMPT_MIN: Duration = Duration::from_secs(15);
 
 pub(crate) const EVENT_STREAM: &[u8] = b"text/event-stream";
 
@@ -111,6 +121,13 @@ pub(crate) struct RequestFacts {
     pub(crate) layer_call: Option<Rc<LayerCall>>,
 }
 
+/// The key of a request that must be looked up again.
+pub(crate) struct TableKey {
+    pub(crate) key: Box<[u8]>,
+    /// The request has no pool yet. Otherwise a directory has named its pool.
+    pub(crate) is_waiting: bool,
+}
+
 /// A client's request to turn its connection into a tunnel.
 #[derive(Debug)]
 pub(crate) struct TunnelRequest {
@@ -158,6 +175,40 @@ impl RequestFacts {
         if let (Some(line), Some(route)) = (&mut self.log_line, route) {
             line.set_route(core.route_name(route));
         }
+    }
+
+    /// The counters of the request: those of its route in its pool, or those of requests without a route.
+    #[inline]
+    pub(crate) fn counters<'c>(&self, core: &'c RouterCore) -> &'c RouteCells {
+        match self.route_metrics(core) {
+            Some(cells) => cells,
+            None => core.dispatcher.metrics.no_route(),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn route_metrics<'c>(&self, core: &'c RouterCore) -> Option<&'c RouteMetrics> {
+        core.route_metrics(self.route?, self.pool)
+    }
+
+    /// Records the end of a layer's call. `class` and `reason` are as in [`CallEnd`].
+    #[cold]
+    pub(crate) fn report_to(
+        &self,
+        call: &LayerCall,
+        progress: &RequestProgress,
+        class: Option<StatusClass>,
+        reason: Option<Reason>,
+    ) {
+        let is_fixed_response = self.visit.as_ref().is_some_and(|visit| visit.has_fixed_response);
+        call.report.replace(Some(CallReport {
+            route: self.route,
+            pool: self.pool,
+            progress: progress.clone(),
+            request_id: self.request_id.clone(),
+            trace_id: self.trace.as_ref().map(Trace::id_digits),
+            end: CallEnd { class, reason, is_fixed_response },
+        }));
     }
 
     /// Notes why the key has no pool, and returns the reason for the client.
@@ -216,6 +267,16 @@ impl<'r> Exchange<'r> {
         self.routed.change_pool(pool, key, calls.map_or(&limits.time, |calls| &calls.time));
     }
 
+    /// If the client was still sending the request lately, the time until which this delayed the backend.
+    pub(crate) fn client_delay_until(&self) -> Option<Instant> {
+        let moved_at = self.request_body.client_delay_until()?;
+        // A storage node reads at once. A limit below the default says that the operator wants quick failures.
+        if !self.routed.pool.is_plain || self.routed.limits.attempt < PATIENT_ATTEMPT_MIN {
+            return Some(moved_at);
+        }
+        Some(moved_at + backend_reading_time(self.request_body.taken_bytes()))
+    }
+
     /// The deadline that the client of a gRPC call has set.
     pub(crate) fn deadline(&self) -> Option<&Deadline> {
         self.facts.call.as_ref()?.deadline.as_ref()
@@ -247,7 +308,7 @@ impl<'r> Exchange<'r> {
         let in_field = || {
             let value =
                 unparsed_head::values(&self.parts.headers, self.lines.as_ref(), header::HOST).next()?;
-            key::without_port(str::from_utf8(value).ok()?)
+            head::without_port(str::from_utf8(value).ok()?)
         };
         self.facts
             .visit
@@ -329,4 +390,15 @@ pub(crate) fn is_node_failure(status: StatusCode) -> bool {
 pub(crate) fn accepts_event_stream(parts: &request::Parts, lines: Option<&FieldLines>) -> bool {
     let mut values = unparsed_head::values(&parts.headers, lines, header::ACCEPT);
     values.any(|value| value.windows(EVENT_STREAM.len()).any(|part| part.eq_ignore_ascii_case(EVENT_STREAM)))
+}
+
+/// The time that a backend gets to read an upload from its kernel, before its time to respond begins. The kernel may hold
+/// megabytes, and nothing shows how fast they are read.
+fn backend_reading_time(sent_bytes: u64) -> Duration {
+    /// Both kernels may take this much although the backend reads nothing.
+    const UNREAD_BYTES: u64 = 512 << 10;
+    const BYTES_PER_MILLISECOND: u64 = 100;
+    /// With the default timeout, a request then has the 60 s of nginx.
+    const TIME_MAX: Duration = Duration::from_secs(45);
+    Duration::from_millis(sent_bytes.saturating_sub(UNREAD_BYTES) / BYTES_PER_MILLISECOND).min(TIME_MAX)
 }

@@ -81,7 +81,7 @@
 //!
 //! `serve_request` in `serve.rs` is the path of a request: find the key, call `attempts::run`, respond.
 //! Each phase has a folder: `screening/`, `routing/`, `attempts/` and `response/`.
-//! `exchange.rs` has a request's state between attempts, and `router_core.rs` a worker's.
+//! `exchange.rs` and `request/` have a request's state between attempts, and `router_core.rs` a worker's.
 //! `docs/internals/request-path.md` describes the same path in prose.
 
 mod attempts;
@@ -91,6 +91,7 @@ pub mod body {
 
     pub use crate::response::follow_body::{ROUTER_PATIENCE, follow_body, keep_until_end, wait_for_router};
 }
+pub mod debug_log;
 pub mod embed;
 mod exchange;
 mod failover;
@@ -102,6 +103,7 @@ pub mod options;
 mod policy;
 mod protocol;
 mod proxy;
+mod request;
 mod response;
 pub mod router;
 mod router_core;
@@ -129,7 +131,7 @@ pub use response::access_log::{
     AccessLog, AccessLogError, AccessLogFormat, AccessLogOptions, AccessLogOutput,
 };
 pub use response::error::Problem;
-pub use response::respond::COMPANION_REFUSAL;
+pub use response::respond::{COMPANION_REFUSAL, UnansweredWrite};
 pub use response::{access_log, error};
 pub use ringway_choice::queue::QueueOptions;
 pub use ringway_choice::spread::SpreadOptions;
@@ -140,7 +142,7 @@ pub use ringway_http::body::{Body, BoxError};
 pub use ringway_http::client::Client;
 pub use ringway_http::fields::ADDED_FIELDS_MAX;
 pub use ringway_http::{edge, tls};
-pub use router::{ClusterFeed, Router, RouterError, Routers, UnansweredWrite};
+pub use router::{ClusterFeed, Router, RouterError, Routers};
 pub use routing::front_door::{
     AccessRule, Cors, Exemption, FixedAnswer, FrontDoor, GuardFlaw, GuardFlawKind, HeaderChange,
     HeaderTemplate, HeaderTemplateError, RULES_MAX, RateLimit, RateLimitSubject, RequestMatch, RuleFlaw,

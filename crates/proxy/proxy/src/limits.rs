@@ -1,14 +1,16 @@
 //! The limits of a route's requests: its policy, and the settings of its pool for what the policy leaves open.
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
 use std::time::Duration;
 
-use ringway_dispatch::{PoolOptions, PublishedPool, RequestLimits, StreamTimeouts};
+use http::StatusCode;
+use ringway_choice::spread::SpreadOptions;
+use ringway_dispatch::{BusyOptions, PoolOptions, PublishedPool, RequestLimits, StreamTimeouts};
 
 use crate::KeySource;
 use crate::options::{RoutingOptions, UpstreamOptions};
 use crate::policy::RoutePolicy;
-use crate::routing::other_server::OtherServerRules;
 use crate::routing::reads::ReadConsistency;
 use crate::routing::rewrite::PathRewrite;
 use crate::routing::sticky::RouteCookie;
@@ -55,6 +57,29 @@ pub(crate) struct CallLimits {
     pub(crate) time: RequestLimits,
     /// Longest pause of either side.
     pub(crate) idle: Option<Duration>,
+}
+
+/// The settings of a route whose requests may leave their key's owner, or that tells its backends about the owners.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct OtherServerRules {
+    /// With the name of the route.
+    pub(crate) busy: Option<(Arc<str>, BusyOptions)>,
+    pub(crate) spread: Option<SpreadOptions>,
+    pub(crate) retry_statuses: Vec<StatusCode>,
+    /// The route's limits in its backup pool.
+    pub(crate) backup: Option<RouteLimits>,
+    pub(crate) has_owner_headers: bool,
+}
+
+impl OtherServerRules {
+    /// `None` if the policy has none of these settings.
+    pub(crate) fn of(route: &str, policy: &RoutePolicy, backup: Option<RouteLimits>) -> Option<Box<Self>> {
+        let (busy, retry_statuses) =
+            (policy.busy.map(|busy| (route.into(), busy)), policy.retry_statuses.clone());
+        let spread = policy.spread.filter(|_| busy.is_none());
+        let rules = Self { busy, spread, retry_statuses, backup, has_owner_headers: policy.owner_headers };
+        (rules != Self::default()).then(|| Box::new(rules))
+    }
 }
 
 impl CallLimits {

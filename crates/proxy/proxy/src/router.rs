@@ -32,11 +32,11 @@ use crate::metrics::WorkerMetrics;
 use crate::options::{RouteError, RoutingOptions};
 use crate::response::access_log::{AccessLog, AccessLogError, AccessLogLine, HttpAccessLog};
 use crate::response::error::Problem;
-use crate::router_core::{PublishedOptions, RouterCore, WorkerResources};
+use crate::router_core::{PublishedOptions, RouterCore, RouterWorker, WorkerResources};
 use crate::routing::arrival::RequestOrigin;
 use crate::routing::body_memory::SharedBodyMemory;
 use crate::routing::front_door::{self, Visit};
-use crate::routing::key::RoutingHead;
+use crate::routing::head::RoutingHead;
 use crate::routing::large_value::is_replicated_store;
 use crate::routing::matching;
 use crate::screening::headers::Identity;
@@ -69,10 +69,6 @@ impl From<ClusterFeed> for MapFeed {
         Self { snapshot, changed, ready, claims: hints.0 }
     }
 }
-
-/// An extension of a response: a backend has got a copy of the write, and has not responded to that copy. It may yet apply it.
-#[derive(Debug, Clone, Copy)]
-pub struct UnansweredWrite;
 
 /// Why a router cannot be made.
 #[derive(Debug, Error)]
@@ -307,35 +303,6 @@ fn random_word() -> Result<u64, RouterError> {
 #[derive(Clone)]
 pub struct Router {
     worker: Rc<RouterWorker>,
-}
-
-/// A worker's options and its state under them.
-pub(crate) struct RouterWorker {
-    published: RefCell<Cache<Arc<ArcSwap<PublishedOptions>>, Arc<PublishedOptions>>>,
-    /// Replaced after a reload. Each request keeps the core that it began with.
-    core: RefCell<Rc<RouterCore>>,
-    access_log: Option<AccessLog>,
-}
-
-impl RouterWorker {
-    /// Switches to the newest options.
-    ///
-    /// *Cost*: a load and a comparison if nothing was reloaded.
-    #[inline(always)]
-    fn refresh(&self) {
-        let mut published = self.published.borrow_mut();
-        let newest = published.load();
-        if !Arc::ptr_eq(&newest.options, &self.core.borrow().options) {
-            let new_core = self.core.borrow().core_after_reload(newest);
-            self.core.replace(new_core);
-        }
-    }
-
-    /// The core of the newest options.
-    pub(crate) fn current_core(&self) -> Rc<RouterCore> {
-        self.refresh();
-        Rc::clone(&self.core.borrow())
-    }
 }
 
 /// The dispatcher of a router's core, which it keeps.

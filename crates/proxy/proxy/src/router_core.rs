@@ -1,11 +1,12 @@
 //! The state of one worker's router.
 
-use std::cell::{Cell, OnceCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::net::IpAddr;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::{ArcSwap, Cache};
 use http::{HeaderMap, HeaderName, header};
 use ringway_dispatch::hold::SharedHoldCapacity;
 use ringway_dispatch::{Dispatcher, Pool, PoolOptions, PoolSource, PublishedDispatch, PublishedPool};
@@ -15,15 +16,13 @@ use ringway_http::tls::HTTP1;
 use ringway_http::upstream::{PoolLimits, TunnelCapacity};
 use tokio::time::Instant;
 
-use crate::exchange::RequestFacts;
+use crate::attempts::timer_pool::TimerPool;
 use crate::layer::WorkerLayer;
 use crate::limits::RouteLimits;
 use crate::metrics::RouteMetrics;
-use crate::metrics::worker::RouteCells;
 use crate::options::{RouteOptions, RoutingOptions, UpstreamOptions};
-use crate::response::access_log::HttpAccessLog;
+use crate::response::access_log::{AccessLog, HttpAccessLog};
 use crate::response::rooms::{Follower, LongConnection};
-use crate::router::RouterWorker;
 use crate::routing::body_memory::SharedBodyMemory;
 use crate::routing::front_door::{AccessControl, FrontDoor};
 use crate::routing::matching::Routes;
@@ -98,6 +97,35 @@ fn published_pools(options: &RoutingOptions, source: &PoolSource) -> Vec<Publish
     pools
 }
 
+/// A worker's options and its state under them.
+pub(crate) struct RouterWorker {
+    pub(crate) published: RefCell<Cache<Arc<ArcSwap<PublishedOptions>>, Arc<PublishedOptions>>>,
+    /// Replaced after a reload. Each request keeps the core that it began with.
+    pub(crate) core: RefCell<Rc<RouterCore>>,
+    pub(crate) access_log: Option<AccessLog>,
+}
+
+impl RouterWorker {
+    /// Switches to the newest options.
+    ///
+    /// *Cost*: a load and a comparison if nothing was reloaded.
+    #[inline(always)]
+    pub(crate) fn refresh(&self) {
+        let mut published = self.published.borrow_mut();
+        let newest = published.load();
+        if !Arc::ptr_eq(&newest.options, &self.core.borrow().options) {
+            let new_core = self.core.borrow().core_after_reload(newest);
+            self.core.replace(new_core);
+        }
+    }
+
+    /// The core of the newest options.
+    pub(crate) fn current_core(&self) -> Rc<RouterCore> {
+        self.refresh();
+        Rc::clone(&self.core.borrow())
+    }
+}
+
 /// One worker's state under one set of options. Its cells need no locks, because all of it stays on one thread. No
 /// borrow is held across an await.
 pub(crate) struct RouterCore {
@@ -106,6 +134,7 @@ pub(crate) struct RouterCore {
     pub(crate) options: Arc<RoutingOptions>,
     /// The pools, and what all protocols share.
     pub(crate) dispatcher: Dispatcher,
+    pub(crate) timers: TimerPool,
     /// The tables of [`RoutingOptions::tables`] in their order.
     pub(crate) tables: Vec<WorkerTable>,
     pub(crate) identity: Identity,
@@ -174,6 +203,7 @@ impl RouterCore {
             worker: resources.worker,
             options: Arc::clone(options),
             dispatcher,
+            timers: TimerPool::default(),
             tables: WorkerTable::of_all(options),
             identity: resources.identity,
             ids: resources.ids,
@@ -229,20 +259,11 @@ impl RouterCore {
         &self.dispatcher.pools[0]
     }
 
-    /// The counters of a request: those of its route in its pool. A request that has not reached a pool belongs to the pool
-    /// that its route names.
+    /// The counters of a route in a pool. Without a pool, those in the pool that the route names.
     #[inline]
-    pub(crate) fn route_metrics(&self, facts: &RequestFacts) -> &RouteCells {
-        match self.matched_route_metrics(facts) {
-            Some(cells) => cells,
-            None => self.dispatcher.metrics.no_route(),
-        }
-    }
-
-    #[inline]
-    pub(crate) fn matched_route_metrics(&self, facts: &RequestFacts) -> Option<&RouteMetrics> {
-        let route = self.routes.get(facts.route?)?;
-        let (pool, cell) = match facts.pool {
+    pub(crate) fn route_metrics(&self, route: usize, pool: Option<usize>) -> Option<&RouteMetrics> {
+        let route = self.routes.get(route)?;
+        let (pool, cell) = match pool {
             Some(pool) if pool != route.pool => (pool, &self.other_metrics(route)[pool]),
             _ => (route.pool, &route.metrics),
         };

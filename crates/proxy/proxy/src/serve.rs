@@ -6,20 +6,19 @@ use std::time::Duration;
 
 use http::{Request, Response};
 use ringway_choice::Reason;
-use ringway_dispatch::Wait;
 use ringway_http::body::Body;
 use ringway_http::edge::ConnectionInfo;
 use ringway_http::{out_of_line, task_yield};
 
-use crate::attempts;
 use crate::attempts::forwarding::Forwarding;
+use crate::debug_log::Wait;
 use crate::exchange::Exchange;
 use crate::layer::serve_in_layer;
 use crate::router_core::RouterCore;
 use crate::routing::arrival::{Arrival, Opening, RequestOrigin};
 use crate::routing::{key_body, large_value, other_server, table};
 use crate::screening::headers::ScreeningResult;
-use crate::trace;
+use crate::{attempts, trace};
 
 /// Longest wait for the end of a body of unknown length, so that the body can be sent with its length. A small body
 /// arrives much sooner. A longer upload is delayed by at most this time.

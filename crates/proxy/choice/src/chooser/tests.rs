@@ -43,6 +43,34 @@ fn fast_path_agrees_with_all_rules() {
 }
 
 #[test]
+fn busy_gives_a_new_key_to_its_first_usable_candidate_with_room() {
+    for_each_choice(|chooser| {
+        let open = |node: NodeIndex| u64::from(chooser.backends.outstanding(node));
+        let open_at = |entry: &NodeEntry| open(chooser.map.node_by_id(&entry.id).unwrap().0);
+        let is_usable = |node: &NodeIndex| {
+            chooser.map.node(*node).unwrap().health == Health::Alive && chooser.backends.spared != Some(*node)
+        };
+        let usable: Vec<_> = (0..BACKENDS as u16).map(NodeIndex).filter(is_usable).collect();
+        let Some(chosen) = chooser.unless_busy(Some(chooser.coin), 100, open_at) else {
+            return assert_eq!(usable, []);
+        };
+        assert!(usable.contains(&chosen), "{chosen:?} is not among {usable:?}");
+
+        let all_open: u64 = usable.iter().copied().map(open).sum();
+        let has_room =
+            |node: &NodeIndex| open(*node) == 0 || (open(*node) + 1) * usable.len() as u64 <= all_open + 1;
+        let mut candidates =
+            chooser.order().near(None).map(|it| it.node).filter(is_usable).collect::<Vec<_>>();
+        candidates.retain(has_room);
+        match candidates.first() {
+            Some(first) => assert_eq!(chosen, *first),
+            None if usable.iter().any(has_room) => assert!(has_room(&chosen)),
+            None => assert_eq!(Some(open(chosen)), usable.iter().copied().map(open).min()),
+        }
+    });
+}
+
+#[test]
 fn reason_of_a_choice_is_true() {
     for_each_choice(|chooser| {
         let PickOutcome::Owner { node, why, .. } = chooser.choose() else { return };

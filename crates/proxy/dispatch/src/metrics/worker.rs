@@ -498,35 +498,35 @@ impl NodeMetrics {
 
     /// Marks a response that was counted as an expected error.
     #[cold]
-    pub(crate) fn expected_error(&self) {
+    pub fn expected_error(&self) {
         self.0.expected_errors.increment();
     }
 
     /// Marks an error that was counted for a response that broke off.
     #[cold]
-    pub(crate) fn broken_error(&self) {
+    pub fn broken_error(&self) {
         self.0.broken_errors.increment();
     }
 
     /// Marks a response that was counted as one that no client gets: the router asks again, or elsewhere.
-    pub(crate) fn turned_away(&self) {
+    pub fn turned_away(&self) {
         self.0.turned_away.increment();
     }
 
     /// Counts a response to a request for a key that another backend owns.
-    pub(crate) fn diversion(&self, cause: Diversion) {
+    pub fn diversion(&self, cause: Diversion) {
         self.0.diversions[cause.index()].increment();
     }
 
     /// Notes why an attempt got no response, for the diagnosis.
-    pub(crate) fn note_failure(&self, cause: FailureCause) {
+    pub fn note_failure(&self, cause: FailureCause) {
         if let Ok(mut last) = self.0.last_failure.try_lock() {
             *last = Some(LastFailure { at: clock::now(), cause });
         }
     }
 
     /// Counts that outlier detection begins to bypass the node.
-    pub(crate) fn ejection(&self) {
+    pub fn ejection(&self) {
         self.0.ejections.increment();
     }
 
@@ -542,12 +542,12 @@ impl NodeMetrics {
     }
 
     /// Counts an attempt whose client has left.
-    pub(crate) fn abandoned(&self) {
+    pub fn abandoned(&self) {
         self.0.abandoned.increment();
     }
 
     /// Marks a response that was counted as one to a request that has returned to this process.
-    pub(crate) fn request_loop(&self) {
+    pub fn request_loop(&self) {
         self.0.loops.increment();
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use http::{Response, StatusCode};
 use ringway_choice::Reason;
 use ringway_choice::multiplexing::Lane;
-use ringway_dispatch::{AdmittedAttempt, AttemptFailure, Dispatcher, Node, NodeRefusal, Pool, RoutedRequest};
+use ringway_dispatch::{AdmittedAttempt, Dispatcher, Node, Pool};
 use ringway_http::body::replayable::ReplayableBody;
 use ringway_http::out_of_line;
 use ringway_http::upstream::{
@@ -18,9 +18,12 @@ use crate::attempts::claim::Claim;
 use crate::attempts::forward_http2::forward_http2;
 use crate::attempts::forward_multiplexed::{forward_multiplexed, lease_stream};
 use crate::attempts::given_up::watched_head;
+use crate::attempts::headers::AttemptRequest;
+use crate::attempts::outcome::{AttemptFailure, NodeRefusal};
 use crate::grpc::Deadline;
+use crate::request::RoutedRequest;
 use crate::routing::table::OpenRequest;
-use crate::screening::headers::{AttemptRequest, RINGWAY_CLAIM, RINGWAY_OUTCOME};
+use crate::screening::headers::{RINGWAY_CLAIM, RINGWAY_OUTCOME};
 
 /// Largest body of a node's refusal that is read to its end, so that its connection can be reused.
 const REFUSAL_BODY_BYTES_MAX: u64 = 4_096;

@@ -4,7 +4,6 @@ use std::future::poll_fn;
 
 use http::Response;
 use ringway_choice::Reason;
-use ringway_dispatch::AttemptFailure;
 use ringway_http::body::Body;
 use ringway_http::upstream::{
     Http2Call, Http2Head, StreamError, StreamLease, UpstreamBody, UpstreamResponseError,
@@ -13,10 +12,11 @@ use ringway_http::{clock, out_of_line};
 use tokio::time::timeout;
 
 use crate::attempts::forward::AttemptState;
+use crate::attempts::headers::AttemptRequest;
+use crate::attempts::outcome::AttemptFailure;
 use crate::grpc;
 use crate::limits::UNLIMITED;
 use crate::routing::table::{OpenRequest, keep_open_until_end};
-use crate::screening::headers::AttemptRequest;
 
 /// [`forward`](crate::attempts::forward::forward) over HTTP/2. Dropping the future resets the stream.
 pub(crate) async fn forward_http2(

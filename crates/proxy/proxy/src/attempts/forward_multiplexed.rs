@@ -8,13 +8,14 @@ use std::future::poll_fn;
 use http::{Response, Version};
 use ringway_choice::Reason;
 use ringway_choice::multiplexing::{Lane, LaneFacts};
-use ringway_dispatch::{AttemptFailure, AttemptTarget};
 use ringway_http::tls::HTTP2;
 use ringway_http::upstream::{Http2Call, StreamError, StreamLease, UpstreamBody};
 
+use crate::attempts::choose::AttemptTarget;
 use crate::attempts::forward::AttemptState;
+use crate::attempts::headers::AttemptRequest;
+use crate::attempts::outcome::AttemptFailure;
 use crate::exchange::Exchange;
-use crate::screening::headers::AttemptRequest;
 
 /// A lower `upstream.connections_per_node_max` is meant to limit the open requests, too.
 const UNLIMITED_CONNECTIONS: usize = 1_024;

@@ -4,12 +4,14 @@ use std::ops::ControlFlow;
 
 use http::{Method, Response, StatusCode, header};
 use ringway_choice::{AttemptOutcome, PickReason, PoolChange, Reason, RetryFacts, StatusRule};
-use ringway_dispatch::{AttemptTarget, RoutedRequest, Upload, Wait};
 use ringway_http::http1::unparsed_head::upstream_values;
 use ringway_http::upstream::UpstreamBody;
 
+use crate::attempts::choose::AttemptTarget;
 use crate::attempts::send::send;
+use crate::debug_log::Wait;
 use crate::exchange::Exchange;
+use crate::request::RoutedRequest;
 use crate::response::rooms::is_event_stream;
 use crate::router_core::RouterCore;
 use crate::routing::affinity::{Occasion, set_affinity};
@@ -28,11 +30,6 @@ impl<'r> Forwarding<'_, 'r> {
     #[inline]
     pub(crate) fn request(&mut self) -> &mut RoutedRequest<'r> {
         &mut self.exchange.routed
-    }
-
-    /// The part of the client's request that a further attempt would send.
-    pub(crate) fn upload(&self) -> impl Upload {
-        &*self.exchange
     }
 
     /// Sends the request to a node, and records how that went.

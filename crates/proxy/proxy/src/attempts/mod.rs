@@ -5,14 +5,23 @@
 //! to one connection.
 
 pub(crate) mod attempt_report;
+pub(crate) mod choose;
 pub mod claim;
+pub(crate) mod detour;
 pub(crate) mod forward;
 pub(crate) mod forward_http2;
 pub(crate) mod forward_multiplexed;
 pub(crate) mod forwarding;
 pub(crate) mod given_up;
+pub(crate) mod headers;
 pub mod hints;
+pub(crate) mod hold;
+pub(crate) mod outcome;
+pub(crate) mod owner_wait;
+pub(crate) mod queueing;
 pub(crate) mod send;
+pub(crate) mod time_limits;
+pub(crate) mod timer_pool;
 
 use std::ops::ControlFlow;
 use std::rc::Rc;
@@ -20,16 +29,18 @@ use std::time::Duration;
 
 use ringway_choice::verdict::{follow_pause, retry_pause};
 use ringway_choice::{AttemptOutcome, PoolChange, Reason, RetryFacts, Step, Verdict, next_step};
-use ringway_dispatch::hold::hold_request;
-use ringway_dispatch::owner_wait::await_owner;
-use ringway_dispatch::queue::{self, Arrival, Turn, Waiter};
-use ringway_dispatch::{
-    AttemptTarget, Dispatcher, RoutedRequest, Upload, Wait, choose, debug_log, record_end_of_resends, release,
-};
+use ringway_dispatch::Dispatcher;
+use ringway_dispatch::queue::{Arrival, Turn, Waiter};
 use ringway_http::out_of_line;
 use tokio::time::sleep;
 
+use crate::attempts::choose::{AttemptTarget, choose};
 use crate::attempts::forwarding::Forwarding;
+use crate::attempts::hold::hold_request;
+use crate::attempts::outcome::record_end_of_resends;
+use crate::attempts::owner_wait::await_owner;
+use crate::debug_log::{self, Wait};
+use crate::request::RoutedRequest;
 
 /// Maximum number of attempts of one request: a last limit that depends on no setting.
 const ATTEMPTS_MAX: u32 = 10_000;
@@ -66,15 +77,17 @@ pub(crate) fn run(
             let outcome = match &choice {
                 Ok(target) => {
                     let request = forwarding.request();
-                    if request.pool.has_queue && (waiter.is_some() || !queue::try_open(request, target)) {
+                    if request.pool.has_queue
+                        && (waiter.is_some() || !queueing::try_open(request, &target.node))
+                    {
                         let next =
                             out_of_line(wait_in_queue(dispatcher, forwarding, target, &mut waiter)).await?;
                         choice = next;
                         continue;
                     }
-                    if release::needs_turn(request) {
+                    if hold::needs_turn(request) {
                         forwarding.begin_wait(Wait::Release(&target.node));
-                        out_of_line(release::wait_for_turn(forwarding.request(), target.node.addr)).await;
+                        out_of_line(hold::wait_for_turn(forwarding.request(), target.node.addr)).await;
                         choice = choose_again(dispatcher, forwarding.request());
                         continue;
                     }
@@ -120,7 +133,7 @@ async fn wait_in_queue(
                 return Ok(Ok(target.clone()));
             }
         };
-    let waited = waiter.wait(&mut forwarding.request().progress).await;
+    let waited = queueing::wait(&mut waiter, &mut forwarding.request().progress).await;
     let turn = waited.map_err(|reason| fail_in_queue(forwarding, target, reason))?;
     let stays_in_pool =
         forwarding.confirm_pool().map_err(|reason| fail_in_queue(forwarding, target, reason))?;
@@ -158,10 +171,10 @@ fn join_queue(
     target: &AttemptTarget,
 ) -> Arrival {
     forwarding.begin_wait(Wait::Queue(&target.node));
-    let client_delay_end = forwarding.upload().client_delay_until();
+    let client_delay_end = forwarding.exchange.client_delay_until();
     forwarding.request().extend_deadline(client_delay_end);
     let has_new_key = forwarding.has_new_key();
-    queue::arrive(dispatcher, forwarding.request(), &target.node, has_new_key)
+    queueing::arrive(dispatcher, forwarding.request(), &target.node, has_new_key)
 }
 
 /// The error names the backend, although that has had no attempt.
@@ -187,8 +200,8 @@ async fn take_step(
     outcome: AttemptOutcome,
 ) -> Result<Step, Reason> {
     let target = choice.as_ref().ok();
-    let can_repeat = forwarding.upload().can_repeat();
-    let client_delay_end = forwarding.upload().client_delay_until();
+    let can_repeat = forwarding.exchange.request_body.replayable();
+    let client_delay_end = forwarding.exchange.client_delay_until();
     let request = forwarding.request();
     request.extend_deadline(client_delay_end);
     request.progress.has_waited = true;
@@ -257,7 +270,7 @@ async fn prepare(
         Step::Follow(_) => pause = follow_pause(request.misdirected_count, random),
         Step::Hold(cause) => {
             forwarding.begin_wait(Wait::Hold(cause));
-            let bytes = forwarding.upload().held_bytes();
+            let bytes = forwarding.exchange.request_body.held_bytes();
             if let Err(reason) = hold_request(dispatcher, forwarding.request(), bytes, target, cause).await {
                 facts.verdict = Some(Verdict::Fail(reason));
                 return Ok(Preparation::Refused);
@@ -266,7 +279,7 @@ async fn prepare(
         Step::AwaitRedial(_) => request.awaits_redial.set(true),
         Step::AwaitOwner(cause) => {
             forwarding.begin_wait(Wait::Hold(cause));
-            let bytes = forwarding.upload().held_bytes();
+            let bytes = forwarding.exchange.request_body.held_bytes();
             if let Err(reason) = await_owner(dispatcher, forwarding.request(), bytes).await {
                 facts.verdict = Some(Verdict::Fail(reason));
                 facts.may_await_owner = false;

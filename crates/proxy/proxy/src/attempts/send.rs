@@ -7,28 +7,28 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use http::{Response, StatusCode};
-use ringway_choice::{AttemptOutcome, Reason};
-use ringway_dispatch::AttemptFailure::{self, Blameless, Lost, NotSent, RequestFailed};
-use ringway_dispatch::{
-    AdmittedAttempt, AttemptTarget, Node, RequestKind, ResponseKind, Upload, admit, debug_log, record_answer,
-    record_diversion, record_failure, record_open_answer, within_limits,
-};
+use ringway_choice::{AttemptOutcome, Reason, ServiceTimes};
+use ringway_dispatch::{AdmittedAttempt, AttemptFacts, Dispatcher, Node, RequestKind};
 use ringway_http::body::ClientState;
 use ringway_http::upstream::{Fallback, LOSS_DELAY, Resend, UpstreamBody};
 use ringway_http::{clock, interim};
 use tokio::time::{Instant, Sleep};
 
-use crate::ReadConsistency;
+use crate::attempts::choose::AttemptTarget;
 use crate::attempts::forward::{AttemptState, forward};
 use crate::attempts::forward_multiplexed::choose_lane;
+use crate::attempts::outcome::AttemptFailure::{self, Blameless, Lost, NotSent, RequestFailed};
+use crate::attempts::outcome::{
+    ResponseKind, record_answer, record_diversion, record_failure, record_open_answer,
+};
+use crate::attempts::time_limits::within_limits;
 use crate::exchange::{Exchange, is_node_failure};
+use crate::request::RoutedRequest;
 use crate::router_core::RouterCore;
 use crate::routing::{other_server, table};
 use crate::screening::headers;
 use crate::screening::headers::{RINGWAY_EPOCH, RINGWAY_OUTCOME};
-
-/// The default of `upstream.head_timeout`.
-const PATIENT_ATTEMPT_MIN: Duration = Duration::from_secs(15);
+use crate::{ReadConsistency, debug_log};
 
 /// Sends a request to a node, and waits for the head of its response. `response` is filled exactly when the outcome is
 /// [`AttemptOutcome::Answered`].
@@ -40,7 +40,7 @@ pub(crate) fn send(
     response: &mut Option<Response<UpstreamBody>>,
 ) -> impl Future<Output = AttemptOutcome> {
     async move {
-        let admitted = match admit(&core.dispatcher, &exchange.routed, target, || kind_of(exchange)) {
+        let admitted = match admit(&core.dispatcher, exchange, target) {
             Ok(admitted) => admitted,
             Err(reason) => {
                 return record_failure(
@@ -80,7 +80,7 @@ pub(crate) fn send(
             // Pinned in place: one more move would store the future twice.
             let mut forwarding = pin!(forward(outstanding, request, &attempt, response));
             let checked = pin!(poll_fn(|cx| sending.poll(forwarding.as_mut(), &attempt.sent, cx)));
-            failure = match within_limits(&core.dispatcher, &shared.routed, target, &shared, checked).await {
+            failure = match within_limits(core, shared, target, checked).await {
                 Ok(Err(RequestFailed(Reason::Superseded))) => return AttemptOutcome::Superseded,
                 Ok(Err(Blameless(reason @ Reason::Deadline))) | Err(reason) => {
                     Some(sending.judge_timeout(reason, attempt.sent.get()))
@@ -96,6 +96,27 @@ pub(crate) fn send(
         exchange.routed.page = Some(exchange.page());
         record_failure(&core.dispatcher, &mut exchange.routed, target, was_sent, failure)
     }
+}
+
+/// Asks the admission of a storage node. On a detour, the node that forwards the request decides.
+#[inline]
+fn admit<'t>(
+    dispatcher: &Dispatcher,
+    exchange: &Exchange<'_>,
+    target: &'t AttemptTarget,
+) -> Result<Option<AdmittedAttempt<'t>>, Reason> {
+    let RoutedRequest { pool, partition, ref progress, .. } = exchange.routed;
+    if pool.is_plain || target.is_detour {
+        return Ok(None);
+    }
+    let attempt = AttemptFacts {
+        kind: kind_of(exchange),
+        partition,
+        is_first: progress.attempts == 1,
+        has_waited: progress.has_waited,
+        delivery: progress.delivery,
+    };
+    ringway_dispatch::admit(dispatcher, (pool, &target.node), attempt)
 }
 
 #[inline]
@@ -250,10 +271,18 @@ fn record_response(
     let status = response.status();
     let is_busy = !routed.pool.is_plain && is_busy(response);
     match admitted {
-        Some(admitted) if is_busy => admitted.record_busy(target),
+        Some(admitted) if is_busy => admitted.record_busy(&target.node),
         // Announced backends name no epoch. They may take long for reasons of their own.
         Some(admitted) if !status.is_server_error() && response.headers().contains_key(RINGWAY_EPOCH) => {
-            admitted.record_service(dispatcher, routed, &exchange);
+            let started = routed.progress.attempt_started;
+            let upload = exchange.client_delay_until().map_or(Duration::ZERO, |end| end - started);
+            let wait = (clock::now() - started).saturating_sub(upload);
+            admitted.record_service(
+                dispatcher,
+                routed.pool,
+                ServiceTimes { upload, wait },
+                routed.limits.total,
+            );
         }
         _ => {}
     }
@@ -298,34 +327,4 @@ fn is_inconclusive(response: &Response<UpstreamBody>) -> bool {
     let is_conclusive = matches!(status, StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED)
         || headers::served_epoch(response.headers()).is_some();
     status.is_server_error() || (status.is_client_error() && !is_conclusive)
-}
-
-impl Upload for &Exchange<'_> {
-    fn can_repeat(&self) -> bool {
-        self.request_body.replayable()
-    }
-
-    fn held_bytes(&self) -> usize {
-        self.request_body.held_bytes()
-    }
-
-    fn client_delay_until(&self) -> Option<Instant> {
-        let moved_at = self.request_body.client_delay_until()?;
-        // A storage node reads at once. A limit below the default says that the operator wants quick failures.
-        if !self.routed.pool.is_plain || self.routed.limits.attempt < PATIENT_ATTEMPT_MIN {
-            return Some(moved_at);
-        }
-        Some(moved_at + backend_reading_time(self.request_body.taken_bytes()))
-    }
-}
-
-/// The time that a backend gets to read an upload from its kernel, before its time to respond begins. The kernel may hold
-/// megabytes, and nothing shows how fast they are read.
-fn backend_reading_time(sent_bytes: u64) -> Duration {
-    /// Both kernels may take this much although the backend reads nothing.
-    const UNREAD_BYTES: u64 = 512 << 10;
-    const BYTES_PER_MILLISECOND: u64 = 100;
-    /// With the default timeout, a request then has the 60 s of nginx.
-    const TIME_MAX: Duration = Duration::from_secs(45);
-    Duration::from_millis(sent_bytes.saturating_sub(UNREAD_BYTES) / BYTES_PER_MILLISECOND).min(TIME_MAX)
 }

@@ -28,7 +28,7 @@ impl Tally {
     pub(super) fn new(core: &RouterCore, exchange: &Exchange<'_>) -> Option<Self> {
         let (now, progress) = (clock::now(), &exchange.routed.progress);
         Some(Self {
-            route: core.matched_route_metrics(&exchange.facts)?.clone(),
+            route: exchange.facts.route_metrics(core)?.clone(),
             report: AttemptReport::new(exchange)?,
             method: exchange.facts.method,
             path: exchange.head().uri.path().into(),
@@ -59,15 +59,15 @@ impl Tally {
             CallEnd::RequestFailed(reason) => self.route.cause(reason.label(), class, self.path.as_bytes()),
             _ => {}
         }
-        node.count_answer(class, self.elapsed.1);
+        node.metrics.answer(class, self.elapsed.1);
         match (class, is_expected) {
             (StatusClass::ServerError, true) => {
                 self.route.expected_error();
-                node.count_expected_error();
+                node.metrics.expected_error();
             }
             (StatusClass::ServerError, false) if matches!(end, CallEnd::Broken(_)) => {
                 self.route.cause(INCOMPLETE_RESPONSE, class, example().as_bytes());
-                node.count_broken_error();
+                node.metrics.broken_error();
             }
             (StatusClass::ServerError | StatusClass::ClientError, false)
                 if matches!(end, CallEnd::Status(_)) && GRPC_CODES.iter().any(|(name, _)| *name == code) =>

@@ -6,7 +6,6 @@ use std::rc::Rc;
 
 use http::{Extensions, StatusCode};
 use ringway_choice::Reason;
-use ringway_dispatch::RequestProgress;
 use ringway_http::body::lent::Loan;
 use ringway_http::client::Client;
 use ringway_http::edge::panic_text;
@@ -15,11 +14,10 @@ use send_wrapper::SendWrapper;
 use tokio::time::Instant;
 
 use super::BoxError;
-use crate::exchange::RequestFacts;
 use crate::grpc::Code;
 use crate::metrics::{LayerFailure, StatusClass};
+use crate::request::RequestProgress;
 use crate::screening::ids::TraceId;
-use crate::trace::Trace;
 
 /// A request that a layer has passed to the router.
 ///
@@ -33,28 +31,28 @@ pub(crate) struct LayerCall {
     pub(super) number: u64,
     /// The client has left, and the router counts that when it drops this call.
     pub(super) is_abandoned: Cell<bool>,
-    pub(super) report: RefCell<Option<CallReport>>,
+    pub(crate) report: RefCell<Option<CallReport>>,
     pub(super) response: RefCell<Option<CallResponse>>,
 }
 
 /// How far the router came with a call.
-pub(super) struct CallReport {
-    pub(super) route: Option<usize>,
-    pub(super) pool: Option<usize>,
-    pub(super) progress: RequestProgress,
-    pub(super) request_id: Option<TraceId>,
-    pub(super) trace_id: Option<[u8; 32]>,
-    pub(super) end: CallEnd,
+pub(crate) struct CallReport {
+    pub(crate) route: Option<usize>,
+    pub(crate) pool: Option<usize>,
+    pub(crate) progress: RequestProgress,
+    pub(crate) request_id: Option<TraceId>,
+    pub(crate) trace_id: Option<[u8; 32]>,
+    pub(crate) end: CallEnd,
 }
 
 /// How a call's response counts.
-pub(super) struct CallEnd {
+pub(crate) struct CallEnd {
     /// `None`: there is no response, or it counts itself when its gRPC status comes.
-    pub(super) class: Option<StatusClass>,
+    pub(crate) class: Option<StatusClass>,
     /// Why the router has made the response itself.
-    pub(super) reason: Option<Reason>,
+    pub(crate) reason: Option<Reason>,
     /// A route's `answer` is not in the access log.
-    pub(super) is_fixed_response: bool,
+    pub(crate) is_fixed_response: bool,
 }
 
 /// The parts of a call's response that bypass the layer.
@@ -96,26 +94,6 @@ impl LayerCall {
     /// Whether the call is dropped because its client has left. Otherwise the layer has given it up.
     pub(crate) fn is_abandoned(&self) -> bool {
         self.is_abandoned.get()
-    }
-
-    /// Records the end of the call. `class` and `reason` are as in [`CallEnd`].
-    #[cold]
-    pub(crate) fn report(
-        &self,
-        facts: &RequestFacts,
-        progress: &RequestProgress,
-        class: Option<StatusClass>,
-        reason: Option<Reason>,
-    ) {
-        let is_fixed_response = facts.visit.as_ref().is_some_and(|visit| visit.has_fixed_response);
-        self.report.replace(Some(CallReport {
-            route: facts.route,
-            pool: facts.pool,
-            progress: progress.clone(),
-            request_id: facts.request_id.clone(),
-            trace_id: facts.trace.as_ref().map(Trace::id_digits),
-            end: CallEnd { class, reason, is_fixed_response },
-        }));
     }
 }
 

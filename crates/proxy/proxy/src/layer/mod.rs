@@ -37,6 +37,7 @@ mod call;
 mod heads;
 mod next;
 mod request;
+mod routing_key;
 mod service;
 mod worker;
 
@@ -45,55 +46,25 @@ use std::net::{IpAddr, SocketAddr};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
-pub use ringway_http::body::BoxError;
 use ringway_http::client::Client;
 use ringway_http::edge::ConnectionInfo;
+
+use self::service::{AnyService, SharedService};
+use crate::router_core::RouterWorker;
+
+pub use ringway_http::body::BoxError;
 pub use ringway_http::tls::{CertificateName, ClientCertificate};
 pub use tower_layer::Layer;
 pub use tower_service::Service;
 
 pub use self::body::Body;
-pub(crate) use self::call::LayerCall;
-pub use self::next::{Next, NextFuture};
+pub(crate) use self::call::{CallEnd, CallReport, LayerCall};
+pub use self::next::NextFuture;
 pub(crate) use self::request::serve_in_layer;
-use self::service::{AnyService, SharedService};
+pub use self::routing_key::RoutingKey;
+pub use self::worker::Next;
 pub(crate) use self::worker::WorkerLayer;
-use crate::router::RouterWorker;
-
-/// A request's extension that sets its routing key, in place of the `key` of its route.
-///
-/// The route's `part` applies to this key, too. An empty key counts as missing. A route that takes its key from a
-/// client certificate still refuses clients without one.
-///
-/// ```
-/// # use ringway_proxy::layer::{Body, RoutingKey};
-/// # let mut request = http::Request::new(Body::empty());
-/// request.extensions_mut().insert(RoutingKey::new("tenant-7"));
-/// ```
-#[derive(Clone, PartialEq, Eq)]
-pub struct RoutingKey(Bytes);
-
-impl RoutingKey {
-    /// A key of these bytes, such as a `String` or a `Vec<u8>`. They are not percent-decoded.
-    pub fn new(key: impl AsRef<[u8]>) -> Self {
-        Self(Bytes::copy_from_slice(key.as_ref()))
-    }
-
-    /// The key.
-    #[must_use]
-    pub fn as_bytes(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-/// A key may be a secret.
-impl fmt::Debug for RoutingKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RoutingKey").finish_non_exhaustive()
-    }
-}
 
 /// The extension that each request has when it reaches the layer. Access rules judge this client, whatever the layer
 /// does to the headers. Clones are cheap, and may go to any thread.

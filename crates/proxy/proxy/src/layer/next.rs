@@ -1,9 +1,9 @@
-//! The router as the inner service of a layer.
+//! What a call of [`Next`] does.
 
 use std::convert::Infallible;
 use std::fmt;
 use std::pin::Pin;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use http::{Request, Response, header, request};
@@ -16,7 +16,7 @@ use tower_service::Service;
 
 use super::body::{BodyKind, GuardedBody};
 use super::call::{CallResponse, LayerCall, LayerFault};
-use super::worker::{ClientRequest, WorkerLayer};
+use super::worker::{ClientRequest, Next, WorkerLayer};
 use super::{Body, BoxError, ClientCertificate, ClientInfo, heads};
 use crate::grpc::Code;
 use crate::response::error::Problem;
@@ -25,20 +25,6 @@ use crate::serve::serve_request;
 
 const NO_CLIENT: &str = "a task of the layer has sent a request without the extension `ClientInfo`; copy it from the \
                          client's request";
-
-/// The inner service of a layer: it routes a request, applies the access rules, and sends the request to its backend.
-///
-/// It is always ready and never fails. An error of the proxy is a response, such as 503 with `Proxy-Status`. Clones are
-/// cheap. Dropping the future cancels the request.
-///
-/// A layer may call it never, late or several times, also with a request that it has built itself. Each call is made in
-/// the name of the client, and a request without `Host` gets the client's. A request that is built in a spawned task
-/// needs a clone of the client's [`ClientInfo`] in its extensions.
-///
-/// A write that has not been sent when the client gets its response or leaves is refused with 503 `client_closed`. It
-/// could otherwise overwrite the client's next write.
-#[derive(Clone)]
-pub struct Next(pub(super) SendWrapper<Weak<WorkerLayer>>);
 
 /// The future of a response of [`Next`].
 pub struct NextFuture(SendWrapper<Pin<Box<dyn Future<Output = Response<Body>>>>>);

@@ -11,7 +11,6 @@ use http::{Method, Request, Response, StatusCode, header, request};
 use http_body::Body as _;
 use ringway_choice::Reason;
 use ringway_choice::reason::advice::{LAYER_REFUSAL, LAYER_RESPONSE};
-use ringway_dispatch::RequestProgress;
 use ringway_http::body::lent::LentRequest;
 use ringway_http::body::{self as edge, UnparsedHead, UploadContinues};
 use ringway_http::clock;
@@ -27,10 +26,11 @@ use super::{Body, ClientFacts, ClientInfo};
 use crate::exchange::RequestFacts;
 use crate::grpc::Code;
 use crate::metrics::StatusClass;
+use crate::request::RequestProgress;
 use crate::response::access_log::AccessLogLine;
 use crate::router_core::RouterCore;
 use crate::routing::front_door::Visit;
-use crate::routing::key::RoutingHead;
+use crate::routing::head::RoutingHead;
 use crate::routing::matching;
 use crate::screening::headers::HeaderFindings;
 use crate::screening::ids::TraceId;
@@ -167,7 +167,7 @@ impl RequestInLayer {
         let loan = routed.map(|routed| routed.body);
         let wrapped = loan.clone();
         let layer = Rc::clone(&self.layer);
-        let route = self.client.core.matched_route_metrics(&self.facts).cloned();
+        let route = self.facts.route_metrics(&self.client.core).cloned();
         let request_id = self.facts.request_id.clone();
         let on_fault = move |fault| {
             // The router has counted the failure of a backend.
@@ -241,7 +241,7 @@ impl RequestInLayer {
             StatusClass::ServerError => LAYER_RESPONSE,
             _ => return,
         };
-        let route = self.client.core.route_metrics(&self.facts);
+        let route = self.facts.counters(&self.client.core);
         route.cause(cause, class, status.to_string().as_bytes());
     }
 
@@ -310,7 +310,7 @@ impl Drop for RequestInLayer {
         let open_call = last_call.as_ref().filter(|call| call.report.borrow().is_none());
         match open_call {
             Some(call) => call.is_abandoned.set(true),
-            None => self.client.core.route_metrics(&self.facts).abandoned(1),
+            None => self.facts.counters(&self.client.core).abandoned(1),
         }
         self.end_layer();
         self.take_last_report();

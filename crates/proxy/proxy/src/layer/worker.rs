@@ -12,14 +12,27 @@ use send_wrapper::SendWrapper;
 use super::call::{LayerCall, LayerFault, catch_panic};
 use super::heads::ClientHead;
 use super::service::AnyService;
-use super::{Body, ClientInfo, Next};
+use super::{Body, ClientInfo};
 use crate::metrics::StatusClass;
-use crate::router::RouterWorker;
-use crate::router_core::RouterCore;
+use crate::router_core::{RouterCore, RouterWorker};
 use crate::screening::ids::TraceId;
 
 /// Maximum number of calls that a request remembers. The response of an earlier call counts as the layer's own.
 const CALLS_MAX: usize = 16;
+
+/// The inner service of a layer: it routes a request, applies the access rules, and sends the request to its backend.
+///
+/// It is always ready and never fails. An error of the proxy is a response, such as 503 with `Proxy-Status`. Clones are
+/// cheap. Dropping the future cancels the request.
+///
+/// A layer may call it never, late or several times, also with a request that it has built itself. Each call is made in
+/// the name of the client, and a request without `Host` gets the client's. A request that is built in a spawned task
+/// needs a clone of the client's [`ClientInfo`] in its extensions.
+///
+/// A write that has not been sent when the client gets its response or leaves is refused with 503 `client_closed`. It
+/// could otherwise overwrite the client's next write.
+#[derive(Clone)]
+pub struct Next(pub(super) SendWrapper<Weak<WorkerLayer>>);
 
 pub(crate) struct WorkerLayer {
     worker: Weak<RouterWorker>,

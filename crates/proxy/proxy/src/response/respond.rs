@@ -8,7 +8,7 @@ use std::time::Duration;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use ringway_choice::reason::advice::{FAILOVER_CHOICE, REMOVED_ROW, WRONG_PLACE};
 use ringway_choice::{Delivery, Reason};
-use ringway_dispatch::{FailedRequest, Node, Pool, PreferredServer, RequestProgress};
+use ringway_dispatch::{FailedRequest, Node, Pool, PreferredServer};
 use ringway_http::body::{Body, UnparsedHead, UploadContinues};
 use ringway_http::http1::unparsed_head::upstream_values;
 use ringway_http::upstream::{StreamError, TunnelTerms, UploadTerms, UpstreamBody, UpstreamResponseError};
@@ -19,10 +19,10 @@ use crate::attempts::attempt_report::{AttemptReport, BodyWatch};
 use crate::exchange::{Exchange, RequestFacts, TunnelRequest};
 use crate::grpc::{self, Code};
 use crate::metrics::{EXAMPLE_OF_ABANDONED, EXAMPLE_OF_ERROR, StatusClass, UnknownOutcome};
+use crate::request::RequestProgress;
 use crate::response::error::{Problem, put_request_id, reports_loop};
 use crate::response::follow_body::keep_until_end;
 use crate::response::rooms::{self, LongConnection, MOVE_SPREAD};
-use crate::router::UnansweredWrite;
 use crate::router_core::RouterCore;
 use crate::routing::front_door;
 use crate::routing::table::{OpenBody, OpenRequest, follow_response};
@@ -32,6 +32,10 @@ use crate::trace;
 
 /// How long a node that counts as dead may send nothing before its tunnels end.
 pub(crate) const DEAD_NODE_SILENCE_MAX: Duration = Duration::from_secs(5);
+
+/// An extension of a response: a backend has got a copy of the write, and has not responded to that copy. It may yet apply it.
+#[derive(Debug, Clone, Copy)]
+pub struct UnansweredWrite;
 
 /// The detail of [`Reason::Misdirected`]. A router cannot tell the two cases apart.
 const NO_PRIMARY: &str = "no node serves the partition: it is moving, or too few of its owners are alive and have disk space for a quorum";
@@ -170,8 +174,7 @@ impl RouterCore {
             self.note_error(exchange, &node_response);
         }
         node_response.body_mut().set_incomplete_counter(|| {
-            let route =
-                self.matched_route_metrics(&exchange.facts).filter(|_| !is_failure && !ends_with_status)?;
+            let route = exchange.facts.route_metrics(self).filter(|_| !is_failure && !ends_with_status)?;
             Some(Box::new(BodyWatch::new(route.clone(), AttemptReport::new(exchange)?)))
         });
         let session = exchange.facts.session.take();
@@ -241,7 +244,7 @@ impl RouterCore {
         let class = (!ends_with_status).then(|| response.status().into());
         self.finish(&mut response, class, None, facts, progress);
         if is_expected {
-            self.route_metrics(facts).expected_error();
+            facts.counters(self).expected_error();
         }
         if facts.sticky_session.is_some() {
             put_sticky_cookie(&mut response, exchange, keeps_session);
@@ -327,7 +330,7 @@ impl RouterCore {
             self.dispatcher.metrics.unknown_outcome(UnknownOutcome::Told);
         }
         if reason == Reason::Deadline && facts.call.is_some() && exchange.limits.errors_expected {
-            self.route_metrics(facts).expected_error();
+            facts.counters(self).expected_error();
         }
         // In `derived` ownership a write has no id, so a refusal must not make the other router repeat it.
         let is_claimed =
@@ -456,7 +459,7 @@ impl RouterCore {
     }
 
     fn count_cause(&self, facts: &RequestFacts, problem: &Problem<'_>) {
-        let (metrics, route) = (&self.dispatcher.metrics, self.route_metrics(facts));
+        let (metrics, route) = (&self.dispatcher.metrics, facts.counters(self));
         let (reason, status) = (problem.reason.label(), problem.reason.status().into());
         let is_expired_call = facts.screened.grpc && problem.reason == Reason::Deadline;
         let example = problem
@@ -480,14 +483,14 @@ impl RouterCore {
         if status == StatusCode::NOT_MODIFIED || is_missing_value(exchange.method(), status) {
             return;
         }
-        let route = self.route_metrics(&exchange.facts);
+        let route = exchange.facts.counters(self);
         if status == StatusCode::MISDIRECTED_REQUEST {
             return route.cause(WRONG_PLACE, StatusClass::ClientError, exchange.method_and_path().as_bytes());
         }
         if status.as_u16() == Reason::Loop.status()
             && upstream_values(response, PROXY_STATUS).any(|it| reports_loop(it, &self.identity.pseudonym))
         {
-            exchange.routed.progress.node.iter().for_each(|node| node.count_loop());
+            exchange.routed.progress.node.iter().for_each(|node| node.metrics.request_loop());
         }
         if is_expected_error(exchange, response) {
             return;
@@ -504,7 +507,7 @@ impl RouterCore {
     #[cold]
     pub(crate) fn count_abandoned(&self, exchange: &Exchange<'_>) {
         if let Some(call) = &exchange.facts.layer_call {
-            call.report(&exchange.facts, &exchange.routed.progress, None, None);
+            exchange.facts.report_to(call, &exchange.routed.progress, None, None);
             if !call.is_abandoned() {
                 return;
             }
@@ -514,21 +517,20 @@ impl RouterCore {
         }
         // On such a route, clients may end long polls themselves.
         if !exchange.limits.errors_expected {
-            let route = self.route_metrics(&exchange.facts);
+            let route = exchange.facts.counters(self);
             route.abandoned(1);
             route.cause(
                 EXAMPLE_OF_ABANDONED,
                 StatusClass::ServerError,
                 exchange.method_and_path().as_bytes(),
             );
-            exchange.routed.progress.node.iter().for_each(|node| node.count_abandoned());
+            exchange.routed.progress.node.iter().for_each(|node| node.metrics.abandoned());
         }
     }
 
     /// Counts a gRPC call whose client has left before the response began. Only an expired call has failed.
     fn count_cancelled_call(&self, exchange: &Exchange<'_>) {
-        let (now, route, progress) =
-            (clock::now(), self.route_metrics(&exchange.facts), &exchange.routed.progress);
+        let (now, route, progress) = (clock::now(), exchange.facts.counters(self), &exchange.routed.progress);
         let has_expired = exchange.deadline().is_some_and(|deadline| deadline.is_due(now));
         route.code(if has_expired { Code::DEADLINE_EXCEEDED } else { Code::CANCELLED }.name());
         if !has_expired {
@@ -573,7 +575,7 @@ impl RouterCore {
         class: StatusClass,
         elapsed: Duration,
     ) {
-        let route = self.route_metrics(facts);
+        let route = facts.counters(self);
         route.response(facts.method.into(), class, elapsed);
         if facts.screened.grpc {
             Code::of_head(response).inspect(|code| route.code(code.name()));
@@ -594,7 +596,7 @@ impl RouterCore {
         let now = clock::now();
         let elapsed = now.saturating_duration_since(progress.started);
         if let Some(call) = &facts.layer_call {
-            call.report(facts, progress, class, reason);
+            facts.report_to(call, progress, class, reason);
         } else if let Some(class) = class {
             self.count_response(facts, response, class, elapsed);
         }

@@ -18,12 +18,14 @@ use std::time::Duration;
 use http::Method;
 use ringway_choice::candidates::Side;
 use ringway_choice::{Affinity, AffinityCause};
+use ringway_dispatch::PreferredServer;
 use ringway_dispatch::rooms::Room;
-use ringway_dispatch::{NamedAffinity, PreferredServer, RoutedRequest};
 
 use crate::exchange::Exchange;
+use crate::limits::OtherServerRules;
+use crate::request::{NamedAffinity, RoutedRequest};
 use crate::router_core::RouterCore;
-use crate::routing::other_server::{self, OtherServerRules};
+use crate::routing::other_server::{self};
 
 /// When an affinity is set.
 #[derive(Clone, Copy)]
@@ -194,7 +196,9 @@ fn of_spread(core: &RouterCore, exchange: &Exchange<'_>, rules: &OtherServerRule
     // The head of a gRPC call does not say whether the call is a stream.
     let may_be_stream = exchange.is_long_connection() || (facts.call.is_some() && !limits.keeps_streams);
     let may_leave = is_read && !may_be_stream && routed.affinity().is_none();
-    let affinity = routed.count_for_spread(&core.dispatcher, may_leave.then_some(options))?;
-    core.route_metrics(facts).spread();
-    Some(affinity)
+    let backend = routed.with_chooser(&core.dispatcher, |chooser, stamp| {
+        routed.pool.count_for_spread((chooser, stamp), routed.progress.hash, may_leave.then_some(options))
+    })?;
+    facts.counters(core).spread();
+    Some(Affinity { backend, cause: AffinityCause::Spread })
 }

@@ -2,7 +2,6 @@
 
 use http::{HeaderValue, Response, header, request};
 use ringway_choice::{Access, Reason};
-use ringway_dispatch::{RequestProgress, RoutedRequest};
 use ringway_http::body::replayable::ReplayableBody;
 use ringway_http::body::{Body, UnparsedHead};
 use ringway_http::client::Client;
@@ -13,23 +12,27 @@ use ringway_http::websocket::Handshake;
 use ringway_topology::Partition;
 use tokio::time::Instant;
 
-use crate::exchange::{AppendedFields, Exchange, RequestFacts, TunnelRequest, accepts_event_stream};
+use crate::exchange::{
+    AppendedFields, Exchange, RequestFacts, TableKey, TunnelRequest, accepts_event_stream,
+};
 use crate::grpc::Call;
 use crate::layer::LayerCall;
 use crate::limits::{RouteLimits, UNLIMITED};
 use crate::metrics::MethodClass;
 use crate::options::RouteOptions;
+use crate::request::{RequestProgress, RoutedRequest};
 use crate::response::access_log::AccessLogLine;
 use crate::router_core::RouterCore;
 use crate::routing::front_door::{self, Passage};
-use crate::routing::key::{self, KeySearch, RoutingHead, RoutingKey, Sender};
+use crate::routing::head::RoutingHead;
+use crate::routing::key::{self, KeySearch, RoutingKey, Sender};
 use crate::routing::key_body::KeyBody;
 use crate::routing::other_keys::{self, KeyedRequest};
 use crate::routing::other_server::OtherServerState;
 use crate::routing::reads::ReadConsistency;
 use crate::routing::session::ClientSession;
 use crate::routing::sticky::StickySession;
-use crate::routing::table::{KeyDetails, NoPool, TableKey};
+use crate::routing::table::{KeyDetails, NoPool};
 use crate::screening::headers::{self, HeaderFindings, RINGWAY_REQUEST_ID, X_REQUEST_ID};
 use crate::screening::ids::{TraceId, WriteId};
 use crate::trace;
@@ -262,8 +265,13 @@ impl<'r> Arrival<'r> {
         if facts.pool.is_some() {
             self.read_cookies(&mut location);
         }
-        if let Some(key_body) = &self.key_body {
-            key_body.memory.admit(&mut self.facts, (!location.is_keyless).then_some(location.hash))?;
+        if let Some(key_body) = &self.key_body
+            && let Err(reason) =
+                key_body.memory.admit(self.facts.pool, (!location.is_keyless).then_some(location.hash))
+        {
+            self.facts.detail =
+                Some("the bodies of this pool or key have their share of `upstream.body_memory_max`".into());
+            return Err(reason);
         }
         Ok(Routing::Located(location))
     }

@@ -10,7 +10,6 @@ use ringway_choice::body_budget::{BodyBudget, Destination};
 use tokio::sync::{Notify, Semaphore};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::exchange::RequestFacts;
 use crate::router_core::RouterCore;
 
 /// Maximum number of HTTP/2 uploads that wait for memory. Their unread bytes must stay below the 34 MiB that a connection
@@ -101,15 +100,15 @@ impl BodyMemory {
     }
 
     /// Lets the complete body wait for the response of its pool. `key` is the hash of its key.
+    ///
+    /// *Errors*: the bodies of that pool or key have their share of the memory.
     #[cold]
-    pub(crate) fn admit(&self, facts: &mut RequestFacts, key: Option<u64>) -> Result<(), Reason> {
-        let pool = facts.pool.map(|at| &self.core.dispatcher.pools[at]);
+    pub(crate) fn admit(&self, pool: Option<usize>, key: Option<u64>) -> Result<(), Reason> {
+        let pool = pool.map(|at| &self.core.dispatcher.pools[at]);
         let name = pool.and_then(|pool| pool.name.as_deref()).unwrap_or_default();
         let destination =
             Destination { pool: pool.is_none_or(|it| !it.is_only).then(|| xxh3_64(name.as_bytes())), key };
         if self.bytes > 0 && !self.budget().admit(self.bytes, destination, self.max()) {
-            facts.detail =
-                Some("the bodies of this pool or key have their share of `upstream.body_memory_max`".into());
             return Err(Reason::BodyMemoryFull);
         }
         self.admitted.set(Some(destination));

@@ -9,12 +9,13 @@ use std::rc::Rc;
 use bytes::Bytes;
 use http::{HeaderMap, header};
 use ringway_choice::Reason;
-use ringway_dispatch::{Wait, debug_log};
 use ringway_http::body::replayable::ReplayableBody;
 use ringway_http::body::{Body, ClientHandle};
 use ringway_http::clock;
 use tokio::time::{Instant, timeout};
 
+use crate::debug_log;
+use crate::debug_log::Wait;
 use crate::exchange::RequestFacts;
 use crate::router_core::RouterCore;
 use crate::routing::arrival::{Arrival, Opening};

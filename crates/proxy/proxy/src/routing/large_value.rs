@@ -14,15 +14,16 @@ use bytes::Bytes;
 use http::Method;
 use ringway_choice::Reason;
 use ringway_choice::upload_pace::UploadPace;
-use ringway_dispatch::{Pool, Wait, debug_log};
+use ringway_dispatch::Pool;
 use ringway_topology::Ownership;
 use tokio::time::{Instant, timeout};
 
+use crate::debug_log::Wait;
 use crate::exchange::Exchange;
 use crate::options::KEPT_VALUE_BYTES_MAX;
 use crate::router_core::RouterCore;
 use crate::routing::body_memory::{BodyMemory, WAITING_STREAMS_MAX};
-use crate::trace;
+use crate::{debug_log, trace};
 
 /// Longest wait for memory. The values that have the memory may be held for as long, by default.
 const MEMORY_WAIT_MAX: Duration = Duration::from_secs(10);

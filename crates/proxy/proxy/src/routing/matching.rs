@@ -7,7 +7,8 @@ use ringway_choice::Reason;
 
 use crate::options::{KeySource, RouteOptions, RoutingOptions};
 use crate::routing::front_door::{FrontDoor, is_preflight};
-use crate::routing::key::{self, RoutingHead};
+use crate::routing::head;
+use crate::routing::head::RoutingHead;
 use crate::routing::match_index::{Candidates, IndexEntry, MatchIndex};
 use crate::routing::pattern::{Pattern, SEARCHED_BYTES_MAX};
 use crate::routing::percent::{form_decoded, leniently_decoded};
@@ -125,7 +126,7 @@ impl<'a> Routes<'a> {
     #[inline(always)]
     pub(crate) fn candidates(self, head: RoutingHead<'_>) -> Candidates {
         let lookup = |index: &MatchIndex| {
-            let host = if index.has_hosts() { key::host(head) } else { None };
+            let host = if index.has_hosts() { head::host(head) } else { None };
             index.lookup(host, head.uri.path())
         };
         Candidates { range: self.first..self.list.len(), found: self.index.map(lookup) }
@@ -144,7 +145,7 @@ fn matches<'r>(route: &RouteOptions, head: RoutingHead<'r>) -> Option<Option<&'r
         (Some(path), _) if !path.matches(head.uri.path()) => return None,
         _ => None,
     };
-    let host_matches = |pattern: &HostPattern| key::host(head).is_some_and(|host| pattern.matches(host));
+    let host_matches = |pattern: &HostPattern| head::host(head).is_some_and(|host| pattern.matches(host));
     matching.host.as_ref().is_none_or(host_matches).then_some(segment)
 }
 
@@ -261,7 +262,7 @@ pub(crate) fn header_values<'r>(
 
 /// The decoded values of a query parameter.
 pub(crate) fn parameter_values<'q>(query: &'q str, name: &str) -> impl Iterator<Item = Cow<'q, [u8]>> {
-    key::raw_parameters(query, name)
+    head::raw_parameters(query, name)
         .map(|raw| form_decoded(raw).unwrap_or_else(|_| leniently_decoded(raw).into()))
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod affinity;
 pub(crate) mod arrival;
 pub(crate) mod body_memory;
 pub(crate) mod front_door;
+pub(crate) mod head;
 pub mod key;
 pub(crate) mod key_body;
 pub(crate) mod large_value;

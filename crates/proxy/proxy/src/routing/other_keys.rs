@@ -12,7 +12,8 @@ use crate::exchange::RequestFacts;
 use crate::metrics::MethodClass;
 use crate::router_core::RouterCore;
 use crate::routing::front_door;
-use crate::routing::key::{self, RoutingHead, RoutingKey, Sender};
+use crate::routing::head::RoutingHead;
+use crate::routing::key::{self, RoutingKey, Sender};
 use crate::routing::table::KeyDetails;
 
 /// RFC 4918 §10.3.

@@ -1,41 +1,29 @@
-//! The routes whose requests may leave their key's owner: their settings, the change to the backup pool, and the response
+//! The routes whose requests may leave their key's owner: the change to the backup pool, and the response
 //! that is kept while another backend is asked. [`affinity`] ties a request to a backend within its pool.
 
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use http::{Response, StatusCode};
+use http::Response;
 use ringway_choice::candidates::{PoolHealth, Side, WithoutLoads};
-use ringway_choice::spread::SpreadOptions;
 use ringway_choice::{Affinity, AffinityCause, Chooser};
 use ringway_dispatch::rooms::Room;
-use ringway_dispatch::{AttemptTarget, BusyOptions, Node, OpenAtServer, Pool, RoutedRequest};
+use ringway_dispatch::{Node, OpenAtServer, Pool};
 use ringway_http::body::Body;
 use ringway_http::upstream::UpstreamBody;
 use ringway_topology::{Map, Partition};
 
-use crate::RoutePolicy;
+use crate::attempts::choose::AttemptTarget;
+use crate::attempts::headers::OwnerHeaders;
 use crate::exchange::Exchange;
 use crate::limits::RouteLimits;
+use crate::request::RoutedRequest;
 use crate::response::follow_body::keep_until_end;
 use crate::router_core::RouterCore;
 use crate::routing::affinity::{self, Occasion, RoomSearch, set_affinity};
 
 type NodeResponse = Response<UpstreamBody>;
-
-/// The settings of such a route, or of one that tells its backends about a key's owners.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct OtherServerRules {
-    /// With the name of the route.
-    pub(crate) busy: Option<(Arc<str>, BusyOptions)>,
-    pub(crate) spread: Option<SpreadOptions>,
-    pub(crate) retry_statuses: Vec<StatusCode>,
-    /// The route's limits in its backup pool.
-    pub(crate) backup: Option<RouteLimits>,
-    has_owner_headers: bool,
-}
 
 /// The state of a request of such a route, or of one whose pool has rooms.
 #[derive(Default)]
@@ -55,24 +43,6 @@ pub(crate) struct OtherServerState {
     pub(crate) open: Option<OpenAtServer>,
     /// The last response after which another server was asked, with its server and its pool.
     withheld: Option<(NodeResponse, Option<Rc<Node>>, usize)>,
-}
-
-/// What an ordinary server is told about a request's key.
-#[derive(Debug)]
-pub(crate) struct OwnerHeaders {
-    pub(crate) partition: Partition,
-    pub(crate) former_owner: Option<SocketAddr>,
-}
-
-impl OtherServerRules {
-    /// `None` if the policy has none of these settings.
-    pub(crate) fn of(route: &str, policy: &RoutePolicy, backup: Option<RouteLimits>) -> Option<Box<Self>> {
-        let (busy, retry_statuses) =
-            (policy.busy.map(|busy| (route.into(), busy)), policy.retry_statuses.clone());
-        let spread = policy.spread.filter(|_| busy.is_none());
-        let rules = Self { busy, spread, retry_statuses, backup, has_owner_headers: policy.owner_headers };
-        (rules != Self::default()).then(|| Box::new(rules))
-    }
 }
 
 impl OtherServerState {
@@ -98,7 +68,11 @@ impl OtherServerState {
         self.owner_headers =
             (is_wanted && request.pool.is_plain && !request.progress.is_keyless).then(|| OwnerHeaders {
                 partition: request.partition,
-                former_owner: request.pool.former_address(request, &target.node),
+                former_owner: request.pool.former_address(
+                    (request.progress.hash, request.partition),
+                    &target.node,
+                    request.progress.pick_reason,
+                ),
             });
     }
 

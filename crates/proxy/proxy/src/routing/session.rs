@@ -11,7 +11,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use ringway_choice::Reason;
 use ringway_topology::{Epoch, Partition};
 
-use crate::routing::key;
+use crate::routing::head;
 use crate::routing::reads::ReadConsistency;
 
 /// Client → router → client: the session's token.
@@ -201,7 +201,7 @@ impl ClientSession {
         name: &str,
         is_secure: bool,
     ) -> Box<Self> {
-        let value = key::cookie(headers, name).and_then(|value| HeaderValue::from_bytes(value).ok());
+        let value = head::cookie(headers, name).and_then(|value| HeaderValue::from_bytes(value).ok());
         let in_cookie = value.as_ref().map(|value| value.to_str().ok().and_then(SessionToken::parse));
         if let Some(mut session) = session {
             in_cookie.flatten().iter().for_each(|token| session.token.join(token));

@@ -15,7 +15,7 @@ use ringway_topology::{Map, NodeIndex};
 
 use crate::options::{RouteOptions, RoutingOptions};
 use crate::routing::front_door::remove_from_response;
-use crate::routing::key;
+use crate::routing::head;
 
 /// Number of hex digits of the key, and of the server's hash.
 const HASH_DIGITS: usize = 16;
@@ -234,7 +234,7 @@ impl StickySession {
     /// Reads the session from a request's cookies. `None` if no cookie of this name has a value that a proxy wrote.
     #[must_use]
     pub fn of_request(headers: &HeaderMap, name: &str) -> Option<Self> {
-        key::cookies(headers, name).find_map(Self::parse)
+        head::cookies(headers, name).find_map(Self::parse)
     }
 
     /// [`Self::of_request`] for a route to this pool. Pools whose cookies have the same name each add their own to it.
@@ -274,7 +274,7 @@ impl StickySession {
 /// Removes the cookies of this name from a request. The request's cookies are in one field.
 fn remove_cookie(headers: &mut HeaderMap, name: &str) {
     let Some(field) = headers.get(header::COOKIE) else { return };
-    let is_other = |pair: &&[u8]| !pair.trim_ascii().is_empty() && key::cookie_value(pair, name).is_none();
+    let is_other = |pair: &&[u8]| !pair.trim_ascii().is_empty() && head::cookie_value(pair, name).is_none();
     let others: Vec<_> =
         field.as_bytes().split(|b| *b == b';').filter(is_other).map(<[u8]>::trim_ascii).collect();
     if others.is_empty() {

@@ -28,12 +28,13 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
 
+use Health::{Alive, Dead, Suspect};
 use bytes::Bytes;
+use harness::*;
 use http::{HeaderMap, Method, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use ringway_choice::BudgetOptions;
-use ringway_dispatch::time_limits::HEALTH_WATCH_DELAY;
 use ringway_http::task_yield::InFlightGuard;
 use ringway_topology::{Health, NodeId, NodeIndex, Owner, Ownership, Partition, StoreId};
 use tokio::io::AsyncWriteExt;
@@ -41,12 +42,10 @@ use tokio::net::TcpListener;
 
 use super::*;
 use crate::attempts::claim::Claim;
+use crate::attempts::time_limits::HEALTH_WATCH_DELAY;
 use crate::options::{KeySource, RoutingOptions};
 use crate::router::Router;
 use crate::{BoxError, EmbeddedRouter};
-use harness::*;
-
-use Health::{Alive, Dead, Suspect};
 
 #[test]
 fn request_reaches_its_partition_owner_with_partition_and_epoch_headers() {

@@ -4,70 +4,27 @@
 //! bounded [`SpanQueue`]. The program that owns the other end of the queue sends the spans to a collector.
 
 mod context;
+mod options;
 pub mod otlp;
 mod spans;
 
 use std::ops::Range;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use http::{HeaderMap, HeaderValue, request};
 use ringway_http::client::{self, Client};
 use ringway_http::edge::ConnectionInfo;
 use ringway_http::http1::output_buffer::OutputBuffer;
 use ringway_http::http1::unparsed_head::{self, FieldLines};
-use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-pub(crate) use self::context::TraceHeaders;
 use self::context::{SpanContext, TraceParent};
-use self::otlp::Span;
 use self::spans::{RequestSpans, Sender};
-pub(crate) use self::spans::{abandon, begin_attempt, begin_wait, end_attempt, follow};
 use crate::exchange::RequestFacts;
 use crate::router_core::RouterCore;
 
-/// Maximum number of spans in a [`SpanQueue`]. A usual span takes 640 bytes.
-pub const QUEUED_SPANS_MAX: usize = 32_768;
-
-/// Which requests are traced, and where their spans go.
-#[derive(Debug, Clone)]
-pub struct TracingOptions {
-    /// The share of new traces that are sampled, from 0 to 1.
-    pub sample: f64,
-    /// Whether the decision of a caller holds. If not, `sample` applies to all traces.
-    pub follows_caller: bool,
-    /// Gets the spans.
-    pub queue: SpanQueue,
-}
-
-/// The workers' end of the queue of finished spans. Adding a span never waits.
-#[derive(Debug, Clone)]
-pub struct SpanQueue {
-    sender: mpsc::Sender<Span>,
-    dropped: Arc<AtomicU64>,
-}
-
-impl SpanQueue {
-    /// An empty queue, and the exporter's end of it.
-    #[must_use]
-    pub fn new() -> (Self, mpsc::Receiver<Span>) {
-        let (sender, receiver) = mpsc::channel(QUEUED_SPANS_MAX);
-        (Self { sender, dropped: Arc::default() }, receiver)
-    }
-
-    /// Number of spans that found the queue full or closed.
-    #[must_use]
-    pub fn dropped(&self) -> u64 {
-        self.dropped.load(Ordering::Relaxed)
-    }
-
-    fn push(&self, span: Span) {
-        if self.sender.try_send(span).is_err() {
-            self.dropped.fetch_add(1, Ordering::Relaxed);
-        }
-    }
-}
+pub(crate) use self::context::TraceHeaders;
+pub use self::options::{QUEUED_SPANS_MAX, SpanQueue, TracingOptions};
+pub(crate) use self::spans::{abandon, begin_attempt, begin_wait, end_attempt, follow};
 
 /// The trace of a request whose `traceparent` the router writes.
 #[derive(Debug)]

@@ -5,6 +5,7 @@ use std::time::Duration;
 use http::HeaderMap;
 use proptest::prelude::*;
 
+use super::otlp::Span;
 use super::otlp::{SpanKind, export_request, fields, rejected_spans};
 use super::*;
 

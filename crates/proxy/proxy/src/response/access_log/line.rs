@@ -10,7 +10,6 @@ use bytes::Bytes;
 use http::{Method, Response, StatusCode, Version, request};
 use http_body::{Body as _, Frame, SizeHint};
 use ringway_choice::{PickReason, Reason};
-use ringway_dispatch::RequestProgress;
 use ringway_dispatch::access_log::{AccessLogFormat, LineTimes, LogRecord, WorkerAccessLog};
 use ringway_http::body::{Body, BodyFollower, BoxError, ClientPause, SplicedBytes};
 use ringway_http::http1::unparsed_head::FieldLines;
@@ -22,6 +21,7 @@ use super::METHOD_BYTES_MAX;
 use super::client_texts::{ClientTextLengths, ClientTexts};
 use super::format::{self, RecordTexts};
 use crate::grpc::{Code, ENDED_BY_PROXY};
+use crate::request::RequestProgress;
 use crate::screening::ids::TraceId;
 use crate::trace::TraceHeaders;
 

@@ -13,8 +13,7 @@ use ringway_table::Version;
 use tokio::time::{Instant, sleep};
 
 use super::LongConnection;
-use crate::router::RouterWorker;
-use crate::router_core::RouterCore;
+use crate::router_core::{RouterCore, RouterWorker};
 
 /// Pause between two rounds. A room is at two servers for about this long.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);

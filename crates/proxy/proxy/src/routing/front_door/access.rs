@@ -5,19 +5,22 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use http::{HeaderName, StatusCode, Uri};
-use ipnet::IpNet;
 use ringway_choice::Reason;
-use ringway_http::client::Client;
 
+use super::client_address::ClientAddress;
 use super::cors::is_preflight;
 use super::rules::{Rule, RuleSource, Rules, has_own_guards, is_exempt};
 use super::{AccessRule, FrontDoor, HeaderChange, fit};
-use crate::options::{RouteMatch, RouteOptions, RoutingOptions};
+use crate::options::{ROUTES_MAX, RouteMatch, RouteOptions, RoutingOptions};
 use crate::policy::RoutePolicy;
-use crate::routing::key::{RoutingHead, Sender};
-use crate::routing::match_index::MatchIndex;
+use crate::routing::front_door::RULES_MAX;
+use crate::routing::head::RoutingHead;
+use crate::routing::key::Sender;
+use crate::routing::match_index::{MatchIndex, Positions};
 use crate::routing::matching::{self, Conditions, RouteConditions, Routes};
 use crate::routing::rewrite::RewriteGuards;
+
+const _: () = assert!(ROUTES_MAX <= Positions::CAPACITY && RULES_MAX <= Positions::CAPACITY);
 
 /// The guards of one set of options. All workers share it.
 #[derive(Debug)]
@@ -54,29 +57,6 @@ pub(crate) struct Applicant<'a> {
     pub(crate) route: Option<usize>,
     /// The hashed part of the key. `None` if it is in the unread body, and empty if the request has none.
     pub(crate) key: Option<&'a [u8]>,
-}
-
-/// What `allow` and `deny` judge. A sample that names no client is tried with both extremes.
-#[derive(Clone, Copy)]
-pub(crate) enum ClientAddress<'a> {
-    Of(&'a Client),
-    PassingEveryList,
-    PassingNoList,
-}
-
-impl ClientAddress<'_> {
-    /// Whether the client is in one network of each list of `allow`, and in none of `deny`. An unknown client passes no
-    /// `allow`.
-    pub(super) fn passes(self, allow: &[Vec<IpNet>], deny: &[IpNet]) -> bool {
-        let client = match self {
-            Self::Of(client) => client,
-            Self::PassingEveryList => return true,
-            Self::PassingNoList => return allow.is_empty() && deny.is_empty(),
-        };
-        let has_client =
-            |networks: &[IpNet]| networks.iter().any(|network| network.contains(&client.address));
-        !has_client(deny) && allow.iter().all(|list| client.is_known && has_client(list))
-    }
 }
 
 /// Why a request gets an error.

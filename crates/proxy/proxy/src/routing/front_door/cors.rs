@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
 use ringway_http::body::Body;
 
 use super::headers::remove_from_response;
-use crate::routing::key::RoutingHead;
+use crate::routing::head::RoutingHead;
 
 /// Which pages of other sites may send requests and read the responses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

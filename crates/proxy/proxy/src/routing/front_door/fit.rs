@@ -6,7 +6,8 @@ use http::{HeaderName, Method, header};
 use ringway_choice::Reason;
 
 use crate::options::RouteMatch;
-use crate::routing::key::{self, RoutingHead};
+use crate::routing::head;
+use crate::routing::head::RoutingHead;
 use crate::routing::matching::{RouteConditions, ValueCondition, header_values, parameter_values};
 use crate::routing::pattern::SEARCHED_BYTES_MAX;
 use crate::routing::percent::leniently_decoded;
@@ -126,13 +127,13 @@ pub(super) fn upper_case_method(sent: &Method) -> Option<Method> {
 
 /// The host without escapes and final dots, if some server reads it in another way than routes do.
 pub(super) fn decoded_host(head: RoutingHead<'_>) -> Option<String> {
-    let host = key::host(head).filter(|host| host.contains('%') || host.ends_with(".."))?;
+    let host = head::host(head).filter(|host| host.contains('%') || host.ends_with(".."))?;
     Some(String::from_utf8_lossy(&leniently_decoded(host.as_bytes())).trim_end_matches('.').to_owned())
 }
 
 fn fit_of_host(pattern: &HostPattern, head: RoutingHead<'_>) -> Fit {
     let decoded = decoded_host(head);
-    Fit::of_readings(key::host(head).into_iter().chain(decoded.as_deref()).map(|host| pattern.matches(host)))
+    Fit::of_readings(head::host(head).into_iter().chain(decoded.as_deref()).map(|host| pattern.matches(host)))
 }
 
 fn fit_of_header(

@@ -9,7 +9,7 @@ use ringway_choice::Reason;
 use super::access::{AccessControl, Applicant};
 use super::judge::client_readings;
 use super::{HeaderChange, paths};
-use crate::routing::key::RoutingHead;
+use crate::routing::head::RoutingHead;
 use crate::routing::matching;
 
 /// A header that the route `writer` writes in another way than the route of some reading of `head`.

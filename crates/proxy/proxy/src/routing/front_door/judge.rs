@@ -17,7 +17,9 @@ use super::fit::{Fit, RequestMatch, decoded_host, upper_case_method};
 use super::paths::{self, ReadPath};
 use super::rules::{Exceptions, Rule, RuleList};
 use crate::options::{RouteMatch, RouteOptions};
-use crate::routing::key::{self, KeySearch, RoutingHead};
+use crate::routing::head;
+use crate::routing::head::RoutingHead;
+use crate::routing::key::{self, KeySearch};
 use crate::routing::match_index::{Candidates, MatchIndex, Positions};
 use crate::routing::matching::{self, Routes};
 
@@ -180,7 +182,7 @@ impl<'a> Trial<'a, '_> {
         if self.fit_of_route(guarded, &rule.requests, head)? == Fit::Never {
             return Ok(false);
         }
-        let found = access.route_index.as_ref().map(|index| index.lookup(key::host(applicant.head), path));
+        let found = access.route_index.as_ref().map(|index| index.lookup(head::host(applicant.head), path));
         for route in (Candidates { range: 0..guarded, found }) {
             let freed = &access.rules.route_matches[route];
             if rule.exceptions.has_route(route)
@@ -340,7 +342,7 @@ impl<'a> Trial<'a, '_> {
 
 /// The rules that some reading of the host and one of these paths may fit.
 fn lookup(index: &MatchIndex, head: RoutingHead<'_>, paths: &[ReadPath]) -> Positions {
-    let sent_host = key::host(head);
+    let sent_host = head::host(head);
     let decoded_host = decoded_host(head);
     let mut found = Positions::default();
     for ReadPath { path, .. } in paths {

@@ -4,6 +4,7 @@
 //! for it. A proxy without any of them pays a few comparisons.
 
 mod access;
+mod client_address;
 mod cors;
 mod fit;
 mod guard_flaws;
@@ -27,7 +28,8 @@ use http::{HeaderName, HeaderValue, StatusCode, header};
 use ipnet::IpNet;
 use ringway_http::client::Client;
 
-pub(crate) use access::{AccessControl, Applicant, ClientAddress, front_doors};
+pub(crate) use access::{AccessControl, Applicant, front_doors};
+pub(crate) use client_address::ClientAddress;
 pub use cors::Cors;
 pub(crate) use cors::is_preflight;
 pub use fit::RequestMatch;
@@ -41,6 +43,7 @@ pub use rate_limit::{RateLimit, RateLimitSubject};
 pub use rule_flaws::RuleFlaw;
 pub use rules::{AccessRule, RULES_MAX};
 pub use variables::{HeaderTemplate, HeaderTemplateError};
+pub use visit::OwnResponse;
 pub(crate) use visit::{Passage, Visit, admit, finish, own_response};
 
 /// The front door of a route, or of all routes.

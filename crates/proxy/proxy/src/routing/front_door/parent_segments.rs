@@ -6,7 +6,8 @@ use ringway_choice::Reason;
 use super::access::{AccessControl, Applicant};
 use super::fit::{decoded_host, upper_case_method};
 use super::paths::{self, ReadPath};
-use crate::routing::key::{self, KeySearch, RoutingHead};
+use crate::routing::head::RoutingHead;
+use crate::routing::key::{self, KeySearch};
 
 /// Whether `..` leads out of the route `own`, to a path or a key that is not open at the same pool.
 pub(super) fn leave_route(

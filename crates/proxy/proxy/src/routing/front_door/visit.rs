@@ -11,7 +11,8 @@ use ringway_http::edge::ConnectionInfo;
 use ringway_http::http1::unparsed_head::FieldLines;
 use ringway_http::tls::ClientCertificate;
 
-use super::access::{AccessControl, Applicant, ClientAddress, Refusal};
+use super::access::{AccessControl, Applicant, Refusal};
+use super::client_address::ClientAddress;
 use super::cors::{CorsRequest, is_preflight};
 use super::header_values::disputed_header;
 use super::headers::{self, HeaderChange};
@@ -22,10 +23,23 @@ use super::variables::Variables;
 use super::{FixedAnswer, FrontDoor, parent_segments, paths};
 use crate::exchange::RequestFacts;
 use crate::router_core::RouterCore;
-use crate::routing::key::{self, OwnResponse, RoutingHead, Sender};
+use crate::routing::head;
+use crate::routing::head::RoutingHead;
+use crate::routing::key::Sender;
 use crate::routing::percent::leniently_decoded;
 
 const HTTPS_PORT: u16 = 443;
+
+/// A response that the front door makes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OwnResponse {
+    /// The status.
+    pub status: u16,
+    /// The rule or guard that decides, as a sentence.
+    pub cause: String,
+    /// That rule as it is compiled, in YAML.
+    pub rule: Option<String>,
+}
 
 /// What the front door keeps of a request until its response.
 #[derive(Default)]
@@ -267,7 +281,7 @@ impl Visit {
 
     fn of_head(head: RoutingHead<'_>) -> Self {
         let variables = Variables {
-            host: key::host(head).unwrap_or_default().to_owned(),
+            host: head::host(head).unwrap_or_default().to_owned(),
             target: head.uri.path_and_query().filter(|target| target.path().starts_with('/')).cloned(),
             ..Variables::default()
         };

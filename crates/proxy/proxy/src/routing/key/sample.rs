@@ -9,7 +9,7 @@ use ringway_http::client::Client;
 
 use super::{JsonBody, KeyLookup, RoutingHead, RoutingKey, Sender, Unroutable, routing_key_from};
 use crate::options::{KeySource, RoutingOptions};
-use crate::routing::front_door::{AccessControl, Applicant, ClientAddress, own_response};
+use crate::routing::front_door::{AccessControl, Applicant, ClientAddress, OwnResponse, own_response};
 use crate::routing::key_body::may_be_json;
 
 /// The result of [`RoutingOptions::route_sample`].
@@ -41,17 +41,6 @@ pub struct SampleVerdict {
     pub own_response: Option<OwnResponse>,
     /// For a client without an address: the response if it does not pass them.
     pub for_some_addresses: Option<OwnResponse>,
-}
-
-/// A response that the front door makes.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OwnResponse {
-    /// The status.
-    pub status: u16,
-    /// The rule or guard that decides, as a sentence.
-    pub cause: String,
-    /// That rule as it is compiled, in YAML.
-    pub rule: Option<String>,
 }
 
 impl RoutingOptions {

@@ -2,19 +2,14 @@
 
 use std::ops::Range;
 
-use crate::options::ROUTES_MAX;
-use crate::routing::front_door::RULES_MAX;
-
 const WORD_BITS: usize = u64::BITS as usize;
-
-const _: () = assert!(ROUTES_MAX <= Positions::CAPACITY && RULES_MAX <= Positions::CAPACITY);
 
 /// A set with one bit for each position. Its size is fixed, so a lookup allocates nothing.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Positions([u64; Self::CAPACITY / WORD_BITS]);
 
 impl Positions {
-    pub(super) const CAPACITY: usize = 1_024;
+    pub(crate) const CAPACITY: usize = 1_024;
 
     pub(super) fn insert(&mut self, position: usize) {
         self.0[position / WORD_BITS] |= 1 << (position % WORD_BITS);

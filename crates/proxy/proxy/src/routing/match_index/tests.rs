@@ -13,7 +13,9 @@ use crate::policy::RoutePolicy;
 use crate::routing::front_door::{
     AccessControl, AccessRule, Applicant, ClientAddress, FrontDoor, RequestMatch, own_response,
 };
-use crate::routing::key::{self, RoutingHead, Sender};
+use crate::routing::head;
+use crate::routing::head::RoutingHead;
+use crate::routing::key::Sender;
 use crate::routing::matching::{self, Routes, ValueCondition};
 use crate::routing::pattern::Pattern;
 use crate::routing::rewrite::PathRewrite;
@@ -87,7 +89,7 @@ fn index_finds_every_entry_that_fits() {
         let entries = all.iter().map(|it| IndexEntry { host: it.host.as_ref(), path: it.path.as_ref() });
         let index = MatchIndex::new(entries).unwrap();
         for _ in 0..REQUESTS_PER_FILE {
-            let host = key::without_port(pick(rng, &HOSTS));
+            let host = head::without_port(pick(rng, &HOSTS));
             let path = random_path(rng);
             let found = Some(index.lookup(host, &path));
             let candidates: BTreeSet<_> = Candidates { range: 0..all.len(), found }.collect();

@@ -26,7 +26,7 @@ pub(crate) use open_requests::OpenRequest;
 pub use source::TableSource;
 pub(crate) use streams::{OpenBody, follow_response, keep_open, keep_open_until_end};
 pub(crate) use waiting::{
-    TableKey, doubt_failing_pool, find_new_pool, leave_if_moved, poll_interruption, wait_for_pool,
+    doubt_failing_pool, find_new_pool, leave_if_moved, poll_interruption, wait_for_pool,
 };
 pub(crate) use worker::{KeyDetails, LimitsByKey, NoPool, PendingPool, WorkerTable};
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use http::StatusCode;
 use ringway_choice::{Delivery, Reason};
-use ringway_dispatch::Wait;
 use ringway_dispatch::hold::HeldRequest;
 use ringway_http::random::ordered;
 use ringway_http::upstream::LOSS_DELAY;
@@ -15,7 +14,8 @@ use ringway_topology::Partition;
 use tokio::time::{Instant, Sleep, sleep, timeout_at};
 
 use super::worker::{KeyDetails, LimitsByKey, NoPool, PendingPool, pool_of_answer};
-use crate::exchange::{Exchange, is_node_failure};
+use crate::debug_log::Wait;
+use crate::exchange::{Exchange, TableKey, is_node_failure};
 use crate::limits::UNLIMITED;
 use crate::router_core::RouterCore;
 use crate::trace;
@@ -26,13 +26,6 @@ const FIRST_ROW_SHARE: u32 = 1 << 30;
 
 /// How long a move waits for the response to a read. Then the read is held, and sent again.
 const READ_GRACE: Duration = Duration::from_millis(250);
-
-/// The key of a request that must be looked up again.
-pub(crate) struct TableKey {
-    pub(crate) key: Box<[u8]>,
-    /// The request has no pool yet. Otherwise a directory has named its pool.
-    pub(crate) is_waiting: bool,
-}
 
 /// Holds a request until its row is no longer on hold, or the directory has answered. Then gives it its pool.
 ///

@@ -4,10 +4,14 @@ use std::time::Duration;
 
 use http::Request;
 use ringway_http::fields::ADDED_FIELDS_MAX;
+use ringway_http::http1::output_buffer::OutputBuffer;
+use ringway_http::upstream::AddedFields as _;
+use ringway_testkit::document::NODE_CONTRACT;
+use ringway_topology::Partition;
 
 use super::*;
+use crate::attempts::headers::{AttemptHeaders, ContractHeaders};
 use crate::screening::ids::RequestIds;
-use ringway_testkit::document::NODE_CONTRACT;
 
 fn identity() -> Identity {
     Identity::new("me".into())

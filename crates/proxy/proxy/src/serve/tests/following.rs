@@ -2,13 +2,12 @@
 
 use ringway_topology::Epoch;
 
-use ringway_dispatch::choose;
-use ringway_dispatch::request::CLAIM_LAPSE;
-use ringway_dispatch::retry_facts::is_target_outdated;
-
 use super::harness::*;
 use super::*;
+use crate::attempts::choose::choose;
 use crate::options::ReadConsistency;
+use crate::request::CLAIM_LAPSE;
+use crate::request::retry_facts::is_target_outdated;
 
 fn owner(at: u16, store: u128) -> Owner {
     Owner { node: NodeId::new(&format!("n{at}")).unwrap(), store: StoreId(store) }

@@ -8,8 +8,8 @@ use futures_util::future::join_all;
 use http::HeaderMap;
 use http_body::Frame;
 use http_body_util::StreamBody;
+use ringway_dispatch::Node;
 use ringway_dispatch::nodes::Nodes;
-use ringway_dispatch::{AttemptFailure, Node};
 use ringway_http::body::replayable::{AttemptBody, ReplayableBody};
 use ringway_http::upstream::{
     CONNECTS_PER_NODE_MAX, Fallback, PreparedRequest, Resend, UpstreamCall, UpstreamPools,
@@ -22,8 +22,10 @@ use tokio::time::Instant;
 use super::harness::*;
 use super::*;
 use crate::attempts::forward::{AttemptState, forward};
+use crate::attempts::headers::{AttemptHeaders, AttemptRequest};
+use crate::attempts::outcome::AttemptFailure;
 use crate::options::{RoutingOptions, UpstreamOptions};
-use crate::screening::headers::{self, AttemptHeaders, AttemptRequest};
+use crate::screening::headers::{self};
 
 /// A request without fields of the router.
 fn plain_request(parts: &http::request::Parts, body: AttemptBody) -> AttemptRequest<'_> {

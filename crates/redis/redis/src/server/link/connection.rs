@@ -197,7 +197,7 @@ impl<'l> Connection<'l> {
             if ticket.started != started {
                 (started, elapsed) = (ticket.started, ticket.elapsed(now).into());
             }
-            self.node.count_answer(status_of(reply), elapsed);
+            self.node.metrics.answer(status_of(reply), elapsed);
             ticket.recipient.deliver(reply.0, elapsed);
         }
         discard_front(&mut self.input, done);
@@ -232,7 +232,7 @@ impl<'l> Connection<'l> {
             if ticket.started != started {
                 (started, elapsed) = (ticket.started, ticket.elapsed(now).into());
             }
-            self.node.count_answer(StatusClass::Success, elapsed);
+            self.node.metrics.answer(StatusClass::Success, elapsed);
             client.deliver_inline(*place, reply, false, elapsed);
             true
         });

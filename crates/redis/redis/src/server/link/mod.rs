@@ -290,16 +290,16 @@ impl Link {
         match output {
             Output::Abandon(process, kill) => view.shared.abandoned.add(process, kill),
             Output::Reply(ticket, reply) => {
-                node.count_answer(status_of(Reply(&reply)), ticket.elapsed(Instant::now()));
+                node.metrics.answer(status_of(Reply(&reply)), ticket.elapsed(Instant::now()));
                 ticket.deliver(&reply);
             }
             Output::Fail(ticket, failure) => {
-                node.count_failure(ticket.elapsed(Instant::now()));
+                node.metrics.failure(ticket.elapsed(Instant::now()));
                 ticket.fail(&self.describe_failure(view, failure));
             }
             Output::Nil(ticket) => ticket.deliver(&write::null_array(self.dialect.version)),
             Output::Miss(ticket, miss) => {
-                node.count_failure(ticket.elapsed(Instant::now()));
+                node.metrics.failure(ticket.elapsed(Instant::now()));
                 if let Some(worker) = self.worker.upgrade() {
                     worker.counters().reads.missed_while_down.increment();
                     // The server may return with the key, and would not tell the client.

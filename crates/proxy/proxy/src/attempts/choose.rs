@@ -1,50 +1,38 @@
 //! Gives the pure [`Chooser`] a worker's facts, and makes an [`AttemptTarget`] of its choice.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use ringway_choice::chooser::{FailedAttempts, FailedBackend};
 use ringway_choice::verdict::verdict_without_owner;
-use ringway_choice::{
-    Affinity, BackendStates, Chooser, HealthView, NodeLoads, PickOutcome, PickReason, PoolKind, Reason,
-    Verdict,
-};
-use ringway_topology::{Epoch, Map, NodeEntry, NodeIndex, Ownership, Partition};
+use ringway_choice::{Affinity, Chooser, HealthView, PickOutcome, PickReason, PoolKind, Reason, Verdict};
+use ringway_dispatch::metrics::Diversion;
+use ringway_dispatch::{Dispatcher, Node, WorkerView};
+use ringway_topology::{Epoch, Map, Ownership};
 
-use crate::detour;
-use crate::dispatcher::Dispatcher;
-use crate::metrics::Diversion;
-use crate::nodes::Node;
-use crate::pool::Pool;
+use crate::attempts::detour;
 use crate::request::RoutedRequest;
 
 /// The owner chosen for one attempt.
 #[derive(Debug, Clone)]
-pub struct AttemptTarget {
+pub(crate) struct AttemptTarget {
     /// The node that gets the request.
-    pub node: Rc<Node>,
+    pub(crate) node: Rc<Node>,
     /// The position of the owner in the partition's list of owners.
-    pub position: u8,
+    pub(crate) position: u8,
     /// The epoch of the claim that names this owner.
-    pub epoch: Epoch,
+    pub(crate) epoch: Epoch,
     /// The epoch in the map that the target was chosen by. Lower than `epoch` if a refusal named a newer claim.
-    pub map_epoch: Epoch,
+    pub(crate) map_epoch: Epoch,
     /// Identifies the map that the target was chosen by.
-    pub map_stamp: u64,
+    pub(crate) map_stamp: u64,
     /// The cluster's ownership is `claimed`: the node keeps to the whole node contract.
-    pub claimed: bool,
+    pub(crate) claimed: bool,
     /// At least one other owner can be tried if this attempt fails. For ordinary servers: the pool has another one.
-    pub others_left: bool,
+    pub(crate) others_left: bool,
     /// `node` is not the owner at `position`, and has to forward the request to it.
-    pub is_detour: bool,
+    pub(crate) is_detour: bool,
     /// Why `node` is not the backend that owns the key. `None` if it is, and for a read that any owner may serve.
-    pub diversion: Option<Diversion>,
-}
-
-/// What one worker knows of a pool's backends.
-pub(crate) struct WorkerView<'a> {
-    dispatcher: &'a Dispatcher,
-    pool: &'a Pool,
+    pub(crate) diversion: Option<Diversion>,
 }
 
 /// Chooses the backend for the next attempt, and the way to it. The snapshot of the map is loaded once.
@@ -52,7 +40,10 @@ pub(crate) struct WorkerView<'a> {
 /// # Errors
 /// The verdict if no backend can be tried.
 #[inline]
-pub fn choose(dispatcher: &Dispatcher, request: &mut RoutedRequest<'_>) -> Result<AttemptTarget, Verdict> {
+pub(crate) fn choose(
+    dispatcher: &Dispatcher,
+    request: &mut RoutedRequest<'_>,
+) -> Result<AttemptTarget, Verdict> {
     let pool = request.pool;
     if !pool.is_ready() {
         return Err(Verdict::Hold { cause: Reason::NotReady });
@@ -171,46 +162,5 @@ impl RoutedRequest<'_> {
             chooser.affinity = listed.map(|backend| Affinity { backend, cause });
         }
         chooser
-    }
-}
-
-impl NodeLoads for WorkerView<'_> {
-    fn outstanding(&self, node: NodeIndex) -> u32 {
-        self.pool.nodes.outstanding(node)
-    }
-
-    fn admits(&self, node: NodeIndex, now: Duration) -> bool {
-        self.pool.nodes.admits(node, now)
-    }
-
-    #[inline(always)]
-    fn is_spared(&self, node: NodeIndex, now: Duration) -> bool {
-        self.pool.nodes.is_spared(node, now)
-    }
-}
-
-impl BackendStates for WorkerView<'_> {
-    fn open_requests(&self, node: NodeIndex) -> u32 {
-        if self.pool.has_queue {
-            self.pool.nodes.at(node).map_or(0, |node| self.pool.queue_load(&node))
-        } else {
-            self.pool.nodes.outstanding_of_all_workers(node)
-        }
-    }
-
-    fn weight(&self, node: &NodeEntry) -> u64 {
-        self.pool.ramp.weight(node)
-    }
-
-    fn is_awaited(&self, node: &NodeEntry, partition: Partition) -> bool {
-        self.pool.ramp.is_awaited(node, partition)
-    }
-
-    fn is_hanging(&self, node: NodeIndex) -> bool {
-        self.pool.is_silent(node, None)
-    }
-
-    fn may_probe(&self, node: NodeIndex) -> bool {
-        self.pool.nodes.at(node).is_some_and(|node| node.may_be_tried_though_dead(self.dispatcher.now()))
     }
 }

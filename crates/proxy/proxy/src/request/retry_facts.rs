@@ -5,10 +5,12 @@ use std::rc::Rc;
 use ringway_choice::candidates::{PoolHealth, Repeat, RepeatContext, Setback, repeat};
 use ringway_choice::chooser::{FailedBackend, LastAttempt};
 use ringway_choice::{AttemptOutcome, Reason, RetryFacts, StatusRule, Step, TriedOwners, VerdictContext};
-use ringway_net::upstream::Fallback;
+use ringway_dispatch::{Dispatcher, Node};
+use ringway_http::upstream::Fallback;
 use ringway_topology::{Health, Map};
 
-use crate::{AttemptTarget, Dispatcher, Node, RoutedRequest};
+use crate::attempts::choose::AttemptTarget;
+use crate::request::RoutedRequest;
 
 /// An ordinary backend that has failed a request.
 pub(crate) struct FailedServer {
@@ -22,7 +24,7 @@ pub(crate) struct FailedServer {
 impl RoutedRequest<'_> {
     /// What the request does if its attempt gets no connection. `has_directory`: [`RetryFacts::has_directory`].
     #[cold]
-    pub fn fallback(&self, dispatcher: &Dispatcher, has_directory: bool) -> Fallback {
+    pub(crate) fn fallback(&self, dispatcher: &Dispatcher, has_directory: bool) -> Fallback {
         if !self.pool.is_plain {
             return Fallback::OwnRule;
         }
@@ -43,9 +45,9 @@ impl RoutedRequest<'_> {
         }
     }
 
-    /// The facts after an attempt at `target`, without those of the protocol. `None`: no node could be chosen.
+    /// The facts after an attempt at `target`, without those of HTTP. `None`: no node could be chosen.
     #[cold]
-    pub fn retry_facts(
+    pub(crate) fn retry_facts(
         &self,
         dispatcher: &Dispatcher,
         target: Option<&AttemptTarget>,
@@ -101,7 +103,7 @@ impl RoutedRequest<'_> {
 
     /// Counts a resend. An ordinary backend gets no more copies of a write than `upstream.retries` says. A read keeps
     /// its retries, because its backend may be ending.
-    pub fn begin_resend(&mut self, outcome: AttemptOutcome) {
+    pub(crate) fn begin_resend(&mut self, outcome: AttemptOutcome) {
         self.resends += 1;
         if self.pool.is_plain && !self.is_safe() && matches!(outcome, AttemptOutcome::Lost(_)) {
             self.retries += 1;
@@ -139,13 +141,13 @@ impl RoutedRequest<'_> {
     }
 
     /// Ends the request's resends at a backend, and frees its place there.
-    pub fn leave_backend(&mut self) {
+    pub(crate) fn leave_backend(&mut self) {
         self.resends = 0;
         self.place.set(None);
     }
 
     /// Lets the next choice pass the target of an attempt.
-    pub fn mark_tried(&mut self, target: &AttemptTarget, outcome: AttemptOutcome) {
+    pub(crate) fn mark_tried(&mut self, target: &AttemptTarget, outcome: AttemptOutcome) {
         if self.pool.is_plain {
             let is_reached = self.is_connection_fault || !matches!(outcome, AttemptOutcome::NotSent(_));
             let has_timed_out = outcome == AttemptOutcome::Lost(Reason::UpstreamTimeout);
@@ -161,7 +163,7 @@ impl RoutedRequest<'_> {
     }
 
     /// Makes the backends candidates again whose failures this step has settled. No other function does that.
-    pub fn reset_tried(&mut self, step: Step) {
+    pub(crate) fn reset_tried(&mut self, step: Step) {
         match step {
             // The partition has other owners, or its owners have had time to recover.
             Step::Follow(_) | Step::Hold(_) => self.tried = TriedOwners::default(),
@@ -203,8 +205,7 @@ impl FailedServer {
 
 /// Whether the partition has got a newer claim, or the owner a new address, since the target was chosen.
 #[cold]
-#[must_use]
-pub fn is_target_outdated(request: &RoutedRequest<'_>, target: &AttemptTarget) -> bool {
+pub(crate) fn is_target_outdated(request: &RoutedRequest<'_>, target: &AttemptTarget) -> bool {
     request.pool.with_map_and_health(|map, stamp, _| {
         if stamp == target.map_stamp {
             return false;

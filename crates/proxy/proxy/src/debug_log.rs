@@ -5,15 +5,17 @@
 //! *Cost*: one load and one comparison while the level `debug` is off.
 
 use ringway_choice::{AttemptOutcome, Reason, Step, Verdict};
+use ringway_dispatch::Node;
 use tracing::debug;
 use tracing::field::debug as name_of;
 use tracing::level_filters::LevelFilter;
 
-use crate::{AttemptTarget, Node, RequestProgress};
+use crate::attempts::choose::AttemptTarget;
+use crate::request::RequestProgress;
 
 /// Why a request is not being sent.
 #[derive(Debug, Clone, Copy)]
-pub enum Wait<'n> {
+pub(crate) enum Wait<'n> {
     /// No node serves the partition.
     Hold(Reason),
     /// The key is moving to another pool.
@@ -35,14 +37,13 @@ pub const TARGET: &str = "request";
 
 /// Whether any line of the level `debug` may be written.
 #[inline(always)]
-#[must_use]
-pub fn is_enabled() -> bool {
+pub(crate) fn is_enabled() -> bool {
     LevelFilter::current() >= LevelFilter::DEBUG
 }
 
 /// Logs the target of the next attempt, or why there is none.
 #[cold]
-pub fn choice(request_id: &str, progress: &RequestProgress, choice: &Result<AttemptTarget, Verdict>) {
+pub(crate) fn choice(request_id: &str, progress: &RequestProgress, choice: &Result<AttemptTarget, Verdict>) {
     let partition = progress.partition.map(|partition| partition.0);
     match choice {
         Ok(AttemptTarget { node, epoch, claimed, .. }) => {
@@ -57,7 +58,7 @@ pub fn choice(request_id: &str, progress: &RequestProgress, choice: &Result<Atte
 
 /// Reports that a wait begins.
 #[cold]
-pub fn wait(request_id: &str, wait: Wait<'_>) {
+pub(crate) fn wait(request_id: &str, wait: Wait<'_>) {
     let (kind, cause, node) = match wait {
         Wait::Hold(cause) => ("hold", Some(cause.label()), None),
         Wait::Move => ("move", None, None),
@@ -73,13 +74,13 @@ pub fn wait(request_id: &str, wait: Wait<'_>) {
 
 /// Reports a wait that is a part of an attempt or an upload, such as that for a `connection`.
 #[cold]
-pub fn wait_for(request_id: &str, kind: &str) {
+pub(crate) fn wait_for(request_id: &str, kind: &str) {
     debug!(target: TARGET, request_id, kind, "wait");
 }
 
-/// Reports what follows an attempt. `outcome` is `None` if the protocol has ended the request by itself.
+/// Reports what follows an attempt. `outcome` is `None` if the attempt has ended the request by itself.
 #[cold]
-pub fn step(request_id: &str, outcome: Option<AttemptOutcome>, step: Step) {
+pub(crate) fn step(request_id: &str, outcome: Option<AttemptOutcome>, step: Step) {
     // This outcome stands for every failure of the request itself, also for a refusal by admission. The step names it.
     let outcome = outcome.filter(|it| !matches!(it, AttemptOutcome::RequestBody(_))).map(name_of);
     debug!(target: TARGET, request_id, outcome, ?step, "step");

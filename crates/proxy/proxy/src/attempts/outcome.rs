@@ -5,21 +5,18 @@ use std::time::Duration;
 use ringway_choice::candidates::Side;
 use ringway_choice::health::{BackendHealth, Failure};
 use ringway_choice::{AttemptOutcome, HealthView, PickReason, Reason};
-use ringway_net::clock;
+use ringway_dispatch::metrics::worker::FailureCause;
+use ringway_dispatch::metrics::{Diversion, Misdirected, StatusClass};
+use ringway_dispatch::{Dispatcher, Node, NodeClaim};
+use ringway_http::clock;
 
-use crate::choose::AttemptTarget;
-use crate::detour::{self, Detour};
-use crate::dispatcher::Dispatcher;
-use crate::hints::NodeClaim;
-use crate::metrics::worker::FailureCause;
-
-use crate::metrics::{Diversion, Misdirected, StatusClass};
-use crate::nodes::Node;
+use crate::attempts::choose::AttemptTarget;
+use crate::attempts::detour::{self, Detour};
 use crate::request::RoutedRequest;
 
 /// How an attempt ended that brought no response for the client.
 #[derive(Debug)]
-pub enum AttemptFailure {
+pub(crate) enum AttemptFailure {
     /// The node refused the request in a way that is for the router.
     Refused {
         /// The class of the response.
@@ -42,7 +39,7 @@ pub enum AttemptFailure {
 
 /// What a node tells the router instead of responding to the client.
 #[derive(Debug)]
-pub enum NodeRefusal {
+pub(crate) enum NodeRefusal {
     /// The node does not own the partition and processed nothing. It may name the claim that it knows.
     Misdirected(Option<NodeClaim>),
     /// The node processed nothing, because it does not know the request's claim yet.
@@ -55,7 +52,7 @@ pub enum NodeRefusal {
 
 /// What the head of a response says about its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ResponseKind {
+pub(crate) enum ResponseKind {
     /// The node works, also if the request was wrong.
     Good,
     /// The same, but the body is still to come and may break off.
@@ -68,7 +65,7 @@ pub enum ResponseKind {
 
 /// Records that a node sent a response for the client.
 #[inline]
-pub fn record_answer(
+pub(crate) fn record_answer(
     dispatcher: &Dispatcher,
     request: &RoutedRequest<'_>,
     target: &AttemptTarget,
@@ -100,7 +97,7 @@ pub fn record_answer(
 
 /// Counts a response, if it comes from another backend than the owner of the key.
 #[inline]
-pub fn record_diversion(target: &AttemptTarget, side: Side) {
+pub(crate) fn record_diversion(target: &AttemptTarget, side: Side) {
     let diversion = match side {
         Side::Own => target.diversion,
         Side::Backup => Some(Diversion::Backup),
@@ -111,14 +108,18 @@ pub fn record_diversion(target: &AttemptTarget, side: Side) {
 }
 
 /// Records that a node has begun a response whose status comes at its end. The caller counts it then.
-pub fn record_open_answer(dispatcher: &Dispatcher, request: &RoutedRequest<'_>, target: &AttemptTarget) {
+pub(crate) fn record_open_answer(
+    dispatcher: &Dispatcher,
+    request: &RoutedRequest<'_>,
+    target: &AttemptTarget,
+) {
     record_end(dispatcher, request, target, true, true);
 }
 
 /// Records that an attempt brought no response for the client, and reduces that to the outcome that the verdict needs.
 /// `was_sent`: at least a part of the request was, or may have been, sent.
 #[cold]
-pub fn record_failure(
+pub(crate) fn record_failure(
     dispatcher: &Dispatcher,
     request: &mut RoutedRequest<'_>,
     target: &AttemptTarget,
@@ -176,7 +177,7 @@ pub fn record_failure(
 }
 
 /// Records what counts only if the request is not resent: an [`AttemptFailure::ConnectionFault`], and a failed path.
-pub fn record_end_of_resends(
+pub(crate) fn record_end_of_resends(
     dispatcher: &Dispatcher,
     request: &mut RoutedRequest<'_>,
     target: &AttemptTarget,
@@ -224,7 +225,7 @@ fn record_end(
     clock::now().saturating_duration_since(progress.attempt_started)
 }
 
-/// Uses the claim in a refusal: for this request and, through [`ClaimQueue`](crate::hints::ClaimQueue), for later ones.
+/// Uses the claim in a refusal: for this request and, through [`ClaimQueue`](ringway_dispatch::ClaimQueue), for later ones.
 #[cold]
 fn handle_misdirected(
     dispatcher: &Dispatcher,

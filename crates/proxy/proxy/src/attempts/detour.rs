@@ -12,15 +12,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringway_choice::{Access, AttemptOutcome, Bypass, HealthView, PoolKind, Reason, hold};
+use ringway_dispatch::metrics::worker::FailureCause;
+use ringway_dispatch::{Dispatcher, Node};
 use ringway_topology::{Health, Map, NodeIndex};
 use tokio::time::Instant;
 
-use crate::choose::AttemptTarget;
-use crate::dispatcher::Dispatcher;
-use crate::metrics::worker::FailureCause;
-use crate::nodes::Node;
+use crate::attempts::choose::AttemptTarget;
 use crate::request::RoutedRequest;
-use crate::time_limits::Upload;
 
 /// How long a primary may be silent before another node forwards the request. A primary that is down is replaced sooner.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -146,10 +144,10 @@ pub(crate) fn is_due(
     dispatcher: &Dispatcher,
     request: &RoutedRequest<'_>,
     target: &AttemptTarget,
-    upload: &impl Upload,
+    client_delay_end: Option<Instant>,
 ) -> bool {
     let started = request.progress.attempt_started;
-    let silent_since = upload.client_delay_until().map_or(started, |sent| sent.max(started));
+    let silent_since = client_delay_end.map_or(started, |sent| sent.max(started));
     let has_other_way = || match request.detour {
         Detour::NotNeeded => {
             !target.is_detour && request.pool.nodes.detour_to(&target.node, HealthView::Trusted, 0).is_some()
@@ -166,8 +164,7 @@ pub(crate) fn is_due(
 
 /// A detour around a node that is only slow would add to its load.
 fn is_backlogged(dispatcher: &Dispatcher, node: &Node) -> bool {
-    let since = dispatcher.now().saturating_sub(SILENCE_MAX);
-    node.shared.admission.get().is_some_and(|kinds| kinds.iter().any(|kind| kind.is_backlogged(since)))
+    node.is_backlogged(dispatcher.now().saturating_sub(SILENCE_MAX))
 }
 
 /// Any owner can serve an `any` read, and a forwarded request must not be forwarded again.

@@ -6,31 +6,23 @@ use std::task::Poll;
 use std::time::Duration;
 
 use ringway_choice::{HealthView, Reason};
-use ringway_net::out_of_line;
-use ringway_net::random::ordered;
+use ringway_dispatch::Dispatcher;
+use ringway_http::out_of_line;
+use ringway_http::random::ordered;
 use ringway_topology::{Health, Map};
-use tokio::time::Instant;
 
-use crate::{AttemptTarget, Dispatcher, RoutedRequest, detour};
-
-/// A request that may still be arriving while it is sent to a node.
-pub trait Upload {
-    /// Whether the request can be sent again from its start.
-    fn can_repeat(&self) -> bool;
-
-    /// Number of bytes that the request takes in memory.
-    fn held_bytes(&self) -> usize;
-
-    /// If the client was still sending the request lately, the time until which this delayed the node.
-    fn client_delay_until(&self) -> Option<Instant>;
-}
+use crate::attempts::choose::AttemptTarget;
+use crate::attempts::detour;
+use crate::exchange::Exchange;
+use crate::request::RoutedRequest;
+use crate::router_core::RouterCore;
 
 /// How long an attempt waits for a response before it watches the map for a reason to give up. Most responses arrive
 /// much earlier, so the map need not be watched for them. A takeover takes much longer.
-pub const MAP_WATCH_DELAY: Duration = Duration::from_millis(25);
+pub(crate) const MAP_WATCH_DELAY: Duration = Duration::from_millis(25);
 /// The same without claims, where it takes seconds until a node counts as dead. A timer that is always near costs a
 /// worker at low load 3 to 6 % more CPU time.
-pub const HEALTH_WATCH_DELAY: Duration = Duration::from_millis(500);
+pub(crate) const HEALTH_WATCH_DELAY: Duration = Duration::from_millis(500);
 
 /// A stopped server has this long to finish a read, before the next owner gets it. Health checks need about as long.
 const STOPPED_SERVER_PATIENCE: Duration = Duration::from_secs(5);
@@ -45,14 +37,14 @@ const REACH_CHECK_PAUSE: Duration = Duration::from_secs(1);
 /// [`Reason::Deadline`]; [`Reason::UpstreamTimeout`] if only the attempt's time is over or the node cannot be reached;
 /// [`Reason::Superseded`] if the partition has a newer claim.
 #[expect(clippy::manual_async_fn, reason = "an `async fn` stores its arguments twice, as passed and as used")]
-pub fn within_limits<T>(
-    dispatcher: &Dispatcher,
-    request: &RoutedRequest<'_>,
+pub(crate) fn within_limits<T>(
+    core: &RouterCore,
+    exchange: &Exchange<'_>,
     target: &AttemptTarget,
-    upload: &impl Upload,
     mut attempt: Pin<&mut impl Future<Output = T>>,
 ) -> impl Future<Output = Result<T, Reason>> {
     async move {
+        let request = &exchange.routed;
         let mut attempt_end = request.progress.attempt_started + request.limits.attempt;
         let may_fail_over =
             (target.others_left && request.pool.retries_max > 0) || request.other_pool.is_some();
@@ -62,7 +54,7 @@ pub fn within_limits<T>(
         let mut until = request.deadline().min(attempt_end).min(request.progress.attempt_started + delay);
         let mut watch: Option<Pin<Box<dyn Future<Output = Reason>>>> = None;
         loop {
-            let mut timer = dispatcher.timers.set(until);
+            let mut timer = core.timers.set(until);
             let end = poll_fn(|cx| match attempt.as_mut().poll(cx) {
                 Poll::Ready(outcome) => Poll::Ready(Some(Ok(outcome))),
                 Poll::Pending => match watch.as_mut().map(|watch| watch.as_mut().poll(cx)) {
@@ -74,7 +66,7 @@ pub fn within_limits<T>(
                 return end;
             }
             // While the client is still sending, the node's time to respond has not begun.
-            let client_delay_end = upload.client_delay_until();
+            let client_delay_end = exchange.client_delay_until();
             request.extend_deadline(client_delay_end);
             client_delay_end.inspect(|end| attempt_end = attempt_end.max(*end + request.limits.attempt));
             let deadline = request.deadline();
@@ -82,9 +74,8 @@ pub fn within_limits<T>(
                 return Err(if deadline <= attempt_end { Reason::Deadline } else { Reason::UpstreamTimeout });
             }
             until = deadline.min(attempt_end);
-            let may_give_up = is_watched && !request.has_timed_out_too_often(dispatcher);
-            watch =
-                may_give_up.then(|| out_of_line(wait_for_better_way(dispatcher, request, target, upload)));
+            let may_give_up = is_watched && !request.has_timed_out_too_often(&core.dispatcher);
+            watch = may_give_up.then(|| out_of_line(wait_for_better_way(&core.dispatcher, exchange, target)));
         }
     }
 }
@@ -103,10 +94,10 @@ fn watch_delay(request: &RoutedRequest<'_>, target: &AttemptTarget) -> Duration 
 /// [`Reason::UpstreamTimeout`] if the target is dead, or has stopped a while ago.
 async fn wait_until_superseded(
     dispatcher: &Dispatcher,
-    request: &RoutedRequest<'_>,
+    exchange: &Exchange<'_>,
     target: &AttemptTarget,
-    upload: &impl Upload,
 ) -> Reason {
+    let request = &exchange.routed;
     let RoutedRequest { pool, partition, .. } = *request;
     let has_other_pool = request.may_go_on_in_other_pool(dispatcher);
     let reason = if target.claimed { Reason::Superseded } else { Reason::UpstreamTimeout };
@@ -123,10 +114,12 @@ async fn wait_until_superseded(
     let mut map_changes = pool.map_changes.clone();
     // Must come before the map is read. Otherwise a change in between would be missed.
     map_changes.mark_unchanged();
-    while !(pool.with_map_and_health(|map, _, health| is_lost(map, health)) && upload.can_repeat()) {
+    while !(pool.with_map_and_health(|map, _, health| is_lost(map, health))
+        && exchange.request_body.replayable())
+    {
         if has_stopped() {
             tokio::time::sleep(STOPPED_SERVER_PATIENCE).await;
-            if has_stopped() && upload.can_repeat() {
+            if has_stopped() && exchange.request_body.replayable() {
                 break;
             }
         } else if ordered(map_changes.changed()).await.is_err() {
@@ -141,19 +134,18 @@ async fn wait_until_superseded(
 /// connection stays silent, and new connections fail or lose large packets.
 async fn wait_for_better_way(
     dispatcher: &Dispatcher,
-    request: &RoutedRequest<'_>,
+    exchange: &Exchange<'_>,
     target: &AttemptTarget,
-    upload: &impl Upload,
 ) -> Reason {
-    let mut superseded = pin!(wait_until_superseded(dispatcher, request, target, upload));
+    let mut superseded = pin!(wait_until_superseded(dispatcher, exchange, target));
     if !target.claimed {
         return superseded.await;
     }
     let is_out_of_reach = || {
         target.node.is_out_of_reach(|| dispatcher.now())
-            || detour::is_due(dispatcher, request, target, upload)
+            || detour::is_due(dispatcher, &exchange.routed, target, exchange.client_delay_until())
     };
-    while !(is_out_of_reach() && upload.can_repeat()) {
+    while !(is_out_of_reach() && exchange.request_body.replayable()) {
         if let Ok(reason) = tokio::time::timeout(REACH_CHECK_PAUSE, &mut superseded).await {
             return reason;
         }

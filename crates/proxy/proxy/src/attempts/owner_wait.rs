@@ -5,11 +5,10 @@
 use std::rc::Rc;
 
 use ringway_choice::{Reason, hold};
+use ringway_dispatch::hold::{HeldRequest, PartitionView, wait_for_change};
+use ringway_dispatch::{Dispatcher, Node};
 use tokio::time::Instant;
 
-use crate::dispatcher::Dispatcher;
-use crate::hold::{HeldRequest, PartitionView, wait_for_change};
-use crate::nodes::Node;
 use crate::request::RoutedRequest;
 
 /// Holds a request whose buffered body has this many `bytes`, until another attempt is worthwhile.
@@ -17,7 +16,7 @@ use crate::request::RoutedRequest;
 /// *Errors*: [`Reason::OwnerDown`] when the time is up, [`Reason::HoldFull`], and [`Reason::Deadline`] for a deadline that
 /// the client has set.
 #[cold]
-pub async fn await_owner(
+pub(crate) async fn await_owner(
     dispatcher: &Dispatcher,
     request: &mut RoutedRequest<'_>,
     bytes: usize,
