@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::answer::AdminRefusal;
 use crate::api::{CompanionView, MapView, NodeHealth, NodePhase};
 use crate::routes::AdminPage;
-use crate::{AdminSources, AdminState, pools, text};
+use crate::{AdminSources, AdminState, pools};
 
 /// Largest number of backends that one finding names.
 const NAMED_MAX: usize = 8;
@@ -99,7 +99,7 @@ pub(super) fn all_outside_map(view: &ClusterView, map: &Map) -> Vec<NodeEntry> {
 /// The companions of a list, by name. Those that have left it for good are left out.
 pub(super) fn companions(view: &ClusterView) -> BTreeMap<String, CompanionView> {
     let companion = |server: &AnnouncedServer| CompanionView {
-        state: server.companion.map_or("unknown", text::state).to_owned(),
+        state: server.companion.map_or(NodeHealth::Unknown, NodeHealth::from).to_string(),
         address: server.record.server.address.to_string(),
         phase: server.phase().into(),
         will_return: server.order.as_ref().is_some_and(servers::ends_with_return),

@@ -11,8 +11,8 @@ use ringway_proxy::metrics::{ControlSample, Metric, Metrics, RegisterError, Seri
 use ringway_topology::{Health, Map, NodeEntry, NodeIndex, Partition, Phase, ServiceState, SnapshotCell};
 use tokio::sync::watch;
 
+use crate::api::NodeHealth;
 use crate::desired::draining;
-use crate::text;
 
 /// A member of a gossip group during one scrape.
 struct MemberScrape {
@@ -331,7 +331,7 @@ fn is_packets(name: &str) -> bool {
 fn sample(map: &Map, view: &ClusterView) -> ControlSample {
     let mut members = BTreeMap::from([("alive", 0), ("suspect", 0), ("dead", 0), ("left", 0)]);
     for member in &view.members {
-        *members.entry(text::state(member.state)).or_default() += 1;
+        *members.entry(NodeHealth::from(member.state).as_str()).or_default() += 1;
     }
     ControlSample {
         map_epochs: map.partitions().map(|partition| map.epoch(partition).0).sum(),

@@ -275,7 +275,7 @@ pub(super) async fn request(
         (Err(unroutable), _) => return Err(refusal(&options.routes, &sample, unroutable)),
     };
     let route = &options.routes[found.route];
-    let policy = options.policies.get(&route.name);
+    let policy = &route.policy;
     let of_route = RequestExplanation {
         route: route.name.clone(),
         rewritten: rewritten.as_ref().map(ToString::to_string),
@@ -283,19 +283,19 @@ pub(super) async fn request(
         rule: own_response.as_ref().or(for_some_addresses.as_ref()).and_then(|own| own.rule.clone()),
         own_cause: own_response.map(|own| own.cause),
         for_some_addresses: for_some_addresses.map(|own| own.cause),
-        backup: policy.and_then(|policy| policy.backup_pool.clone()),
-        diverted_by: policy.and_then(|policy| match policy.busy {
+        backup: policy.backup_pool.clone(),
+        diverted_by: match policy.busy {
             Some(_) => Some("busy".to_owned()),
             None if policy.spread.is_some() => Some("spread".to_owned()),
             None => (!policy.retry_statuses.is_empty()).then(|| "retry_on".to_owned()),
-        }),
+        },
         ..RequestExplanation::default()
     };
     if of_route.own_status.is_some() {
         return Ok(of_route);
     }
     let key_from = place.as_ref().map(ToString::to_string);
-    if let Some(by_key) = tables::pool_by_key(&options, route) {
+    if let Some(by_key) = &policy.pool_by_key {
         let mut explained =
             tables::explain_keys(state, &options, route, by_key, vec![found.key.to_vec()]).await?;
         let explanation = explained.pop();
@@ -306,10 +306,10 @@ pub(super) async fn request(
             ..of_route
         });
     }
-    let pool = policy.and_then(|policy| policy.pool.clone());
-    let state = pools::of_route(state, &options, Some(route)).await?;
+    let pool = policy.pool.clone();
+    let state = pools::of_route(state, Some(route)).await?;
     let map = &state.sources.snapshot.load();
-    let is_read = method.is_safe() || policy.is_some_and(|policy| policy.only_reads);
+    let is_read = method.is_safe() || policy.only_reads;
     let access = if is_read { Access::ReadPrimary } else { Access::Write };
     let state = &RoutingState { access, ..state.routing_state(map) };
     if found.key.is_empty() {
@@ -356,7 +356,7 @@ fn decide<'r>(
     if let Some(port) = sample.port.or_else(in_host) {
         return Ok(at_port(port));
     }
-    let of_routes = options.policies.values().map(|policy| &policy.conditions);
+    let of_routes = options.policies().map(|policy| &policy.conditions);
     let of_rules = options.access_rules.iter().flat_map(AccessRule::all_matches).map(|it| &it.conditions);
     let ports: BTreeSet<u16> = of_routes.chain(of_rules).flat_map(|it| &it.ports).copied().collect();
     let at_other_port = at_port((1..=u16::MAX).find(|port| !ports.contains(port)).unwrap_or_default());

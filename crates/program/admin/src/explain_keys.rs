@@ -37,10 +37,10 @@ pub(super) async fn one_place(
         let Question { keys, response, route } = Question::read(request).await?;
         let mut options = (process.sources.routing)();
         if let Some(pool) = pool {
-            let RoutingOptions { routes, policies, .. } = Arc::make_mut(&mut options);
+            let RoutingOptions { routes, .. } = Arc::make_mut(&mut options);
             // A table may name any pool, but no pool with a listener of its own.
             let has_routes = of_page.sources.protocol.traits().has_routes;
-            routes.retain(|route| has_routes && pools::reaches(policies.get(&route.name), pool));
+            routes.retain(|route| has_routes && route.policy.reaches(pool));
         }
         let route = match route {
             Some(name) => {
@@ -49,7 +49,7 @@ pub(super) async fn one_place(
             None => pools::default_route(process, &options, pool)?,
         };
         let mut explained = match route {
-            Some(route) if pool.is_none() || tables::pool_by_key(&options, route).is_some() => {
+            Some(route) if pool.is_none() || route.policy.pool_by_key.is_some() => {
                 on_route(process, &options, route, keys).await?
             }
             route => in_pool(&of_page, route, &keys),
@@ -77,14 +77,13 @@ pub(super) async fn all_places(
         keys.truncate(1);
         let (options, mut all) = ((process.sources.routing)(), Vec::new());
         for route in &options.routes {
-            let policy = options.policies.get(&route.name);
-            if policy.is_some_and(|policy| policy.has_answer()) || matches!(route.key, KeySource::Unkeyed) {
+            if route.policy.has_answer() || matches!(route.key, KeySource::Unkeyed) {
                 continue;
             }
             // A pool whose list is not read yet has no place for the key.
             for explanation in on_route(process, &options, route, keys.clone()).await.unwrap_or_default() {
                 let of_table = explanation.place.as_ref().and_then(|place| place.pool.clone());
-                let pool = of_table.or_else(|| policy?.pool.clone());
+                let pool = of_table.or_else(|| route.policy.pool.clone());
                 all.push(PoolExplanationView { route: Some(route.name.clone()), pool, explanation });
             }
         }
@@ -107,9 +106,9 @@ async fn on_route(
     route: &RouteOptions,
     keys: Vec<Vec<u8>>,
 ) -> Result<Vec<Explanation>, AdminRefusal> {
-    match tables::pool_by_key(options, route) {
+    match &route.policy.pool_by_key {
         Some(by_key) => tables::explain_keys(process, options, route, by_key, keys).await,
-        None => Ok(in_pool(&*pools::of_route(process, options, Some(route)).await?, Some(route), &keys)),
+        None => Ok(in_pool(&*pools::of_route(process, Some(route)).await?, Some(route), &keys)),
     }
 }
 

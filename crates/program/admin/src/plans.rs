@@ -18,6 +18,7 @@ use super::api::PartitionsView;
 use super::client::{AdminClient, member_url};
 use super::desired::{self, weight_to_repeat};
 use super::orders::{self, OrderView};
+use crate::api::PartitionRole;
 use crate::plan::{Changes, PartitionSize, PlanInput, PlanRefusal, PlanView, check_weight};
 
 /// Largest number of plans that are remembered for a commit. The oldest plan is dropped first.
@@ -331,7 +332,7 @@ async fn fetch_partitions(
 
 /// The sizes of the partitions that the node leads.
 fn led_partition_sizes(answer: &PartitionsView) -> impl Iterator<Item = (Partition, PartitionSize)> {
-    let led = answer.partitions.iter().filter(|row| row.role.as_deref() == Some("primary"));
+    let led = answer.partitions.iter().filter(|row| row.role == Some(PartitionRole::Primary));
     led.filter_map(|row| {
         Some((Partition(row.partition), PartitionSize { bytes: row.bytes?, keys: row.keys? }))
     })

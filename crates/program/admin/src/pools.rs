@@ -5,8 +5,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use hyper::StatusCode;
 use ringway_dispatch::PoolProtocol;
 use ringway_proxy::{
-    FailureLimits, HeaderOptions, PoolByKey, PoolSource, ProxyReloader, RouteOptions, RoutePolicy,
-    RoutingOptions,
+    FailureLimits, HeaderOptions, PoolByKey, PoolSource, ProxyReloader, RouteOptions, RoutingOptions,
 };
 use ringway_reason::finding::{Code, Finding, Subject};
 use tokio::sync::watch;
@@ -98,19 +97,11 @@ pub(super) fn table_of(by_key: &PoolByKey) -> Option<&str> {
     if let PoolByKey::Table(name) = by_key { Some(name) } else { None }
 }
 
-/// Whether requests of a route with this policy can reach a pool.
-pub(super) fn reaches(policy: Option<&RoutePolicy>, pool: &str) -> bool {
-    policy.is_some_and(|policy| policy.reaches(pool))
-}
-
 fn options_of(pool: &str, all: &RoutingOptions) -> RoutingOptions {
-    let is_of_pool = |name: &str| reaches(all.policies.get(name), pool);
-    let routes = all.routes.iter().filter(|route| is_of_pool(&route.name)).cloned().collect();
-    let policies = all.policies.iter().filter(|(name, _)| is_of_pool(name));
-    let policies = policies.map(|(name, policy)| (name.clone(), policy.clone())).collect();
+    let routes = all.routes.iter().filter(|route| route.policy.reaches(pool)).cloned().collect();
     let headers = HeaderOptions { plain_backends: true, ..HeaderOptions::default() };
     let zone = all.zone.clone();
-    let mut own = RoutingOptions { routes, policies, headers, zone, ..RoutingOptions::default() };
+    let mut own = RoutingOptions { routes, headers, zone, ..RoutingOptions::default() };
     if let Some(options) = all.pools.get(pool) {
         own.outlier = options.outlier;
     }
@@ -209,8 +200,7 @@ pub(super) fn default_route<'r>(
     pool: Option<&str>,
 ) -> Result<Option<&'r RouteOptions>, AdminRefusal> {
     // A table says itself in which pool a key is.
-    let has_pool =
-        |route: &&RouteOptions| routing.policies.get(&route.name).is_some_and(|policy| policy.pool.is_some());
+    let has_pool = |route: &&RouteOptions| route.policy.pool.is_some();
     let names = state.sources.pools.as_ref().map(|pools| pools.names()).unwrap_or_default();
     // A table may have the key in another pool than the one that was asked about.
     let of_named_pool = pool.and_then(|_| routing.routes.iter().find(has_pool));
@@ -227,11 +217,9 @@ pub(super) fn default_route<'r>(
 /// The pool is not there any more.
 pub(super) async fn of_route(
     state: &Arc<AdminState>,
-    routing: &RoutingOptions,
     route: Option<&RouteOptions>,
 ) -> Result<Arc<AdminState>, AdminRefusal> {
-    let policy = route.and_then(|route| routing.policies.get(&route.name));
-    match policy.and_then(|policy| policy.pool.as_deref()) {
+    match route.and_then(|route| route.policy.pool.as_deref()) {
         Some(name) => of_pool(state, name).await,
         None => Ok(Arc::clone(state)),
     }

@@ -41,7 +41,7 @@ pub struct NodeReports {
 pub async fn fetch_reports(members: &MembersView, own_report: Option<HereView>) -> NodeReports {
     let mut nodes = NodeReports::default();
     nodes.by_node.extend(own_report.map(|report| (members.asked.clone(), report)));
-    let live = members.members.iter().filter(|m| m.kind == "node" && m.state == "alive");
+    let live = members.members.iter().filter(|member| member.is_live_node());
     let others = live.filter(|member| !nodes.by_node.contains_key(&member.id));
     let request = |member: &MemberView| {
         let MemberView { id, admin, .. } = member.clone();

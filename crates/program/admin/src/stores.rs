@@ -5,7 +5,7 @@ use ringway_control::{ClusterView, StoreRecord};
 use ringway_proxy::metrics::{Metric, Series};
 use ringway_reason::finding::{Code, Finding, Subject};
 
-use crate::api::{NodePhase, StoreView, StoresView};
+use crate::api::{NodePhase, StoreState, StoreView, StoresView};
 use crate::control_metrics::ObservedList;
 use crate::text::printable;
 
@@ -52,11 +52,10 @@ pub(crate) fn view(cluster: &ClusterView) -> Option<StoresView> {
     let store = |member: &PoolMember<'_>| StoreView {
         name: member.record.name.to_string(),
         state: match (is_running(member), member.report.is_serving) {
-            (false, _) => "down",
-            (true, false) => "waiting",
-            (true, true) => "serving",
-        }
-        .to_owned(),
+            (false, _) => StoreState::Down,
+            (true, false) => StoreState::Waiting,
+            (true, true) => StoreState::Serving,
+        },
         phase: member.server.phase().into(),
         weight: member.server.backend().weight.get(),
         partitions: member.report.partitions,
@@ -139,7 +138,7 @@ fn of_store(store: &StoreView, member: &PoolMember<'_>, view: &StoresView) -> Op
     }
     if !member.report.is_serving {
         // A summary shows one of several such findings, which must be one with a cause.
-        let names_cause = |other: &StoreView| other.state == "waiting" && other.problem.is_some();
+        let names_cause = |other: &StoreView| other.state == StoreState::Waiting && other.problem.is_some();
         if problem.is_none() && view.stores.iter().any(names_cause) {
             return None;
         }

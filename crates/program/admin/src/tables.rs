@@ -62,11 +62,6 @@ impl From<&LookupView> for Lookup {
     }
 }
 
-/// How the key decides about the pool of a route. `None`: it does not.
-pub(super) fn pool_by_key<'o>(options: &'o RoutingOptions, route: &RouteOptions) -> Option<&'o PoolByKey> {
-    options.policies.get(&route.name)?.pool_by_key.as_ref()
-}
-
 /// Explains in which pool each key is, and to which of its servers a request goes.
 ///
 /// # Errors

@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use crate::api::NodeHealth;
-use ringway_control::MemberKind;
-use ringway_control::ownership::{MovePhase, Role};
-use ringway_gossip::State;
+use ringway_control::ownership::MovePhase;
 use ringway_topology::{Health, Phase};
 
 /// A node's health.
@@ -46,37 +44,6 @@ pub fn move_phase(phase: MovePhase) -> &'static str {
         MovePhase::Proposed => "proposed",
         MovePhase::Committed => "committed",
         MovePhase::Aborted => "aborted",
-    }
-}
-
-/// A node's role in a partition. The words are part of the JSON API.
-pub fn role(role: Role) -> &'static str {
-    match role {
-        Role::Primary => "primary",
-        Role::TakingOffice => "taking_office",
-        Role::Replica => "replica",
-        Role::Sealed => "sealed",
-        Role::Joiner => "joiner",
-        Role::Former => "former",
-    }
-}
-
-/// A member's state in the gossip group.
-pub fn state(state: State) -> &'static str {
-    match state {
-        State::Alive => "alive",
-        State::Suspect => "suspect",
-        State::Dead => "dead",
-        State::Left => "left",
-    }
-}
-
-/// A member's kind; `unknown` until its record has arrived.
-pub fn kind(kind: Option<MemberKind>) -> &'static str {
-    match kind {
-        Some(MemberKind::Node) => "node",
-        Some(MemberKind::Router) => "router",
-        None => "unknown",
     }
 }
 

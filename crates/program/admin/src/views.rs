@@ -87,7 +87,7 @@ pub(super) fn map(
             hash_seed: settings.hash_seed,
             epsilon_ppm: settings.epsilon_ppm,
             placement: settings.algorithm.to_string(),
-            ownership: settings.ownership.to_string(),
+            ownership: settings.ownership.into(),
         },
         digest: map.digest().to_string(),
         nodes: nodes
@@ -97,7 +97,7 @@ pub(super) fn map(
                 weight: desired::weight_of(view, node).get(),
                 file_weight: file_weight(view, &node.id),
                 store: node.store.to_string(),
-                impaired: impairment(view, &node.id).map(|what| what.as_str().to_owned()),
+                impaired: impairment(view, &node.id),
                 data: node.data.to_string(),
                 phase: desired::phase_of(view, node).into(),
                 health: node.health.into(),
@@ -185,7 +185,7 @@ fn waiting(
             owners.iter().map(|owner| row(why(&owner.node), Some(&owner.node), None)).collect()
         }
         Some(MoveObstacle::Failed(why)) => vec![row("failed", None, Some(why))],
-        Some(MoveObstacle::Paused) => vec![row("paused", None, None)],
+        Some(MoveObstacle::Paused) => vec![row(WaitingView::PAUSED, None, None)],
         Some(MoveObstacle::NewPrimary) => vec![row("new_primary", None, None)],
         Some(MoveObstacle::Queued) => vec![row("queued", None, None)],
         Some(MoveObstacle::NoSuccessor) => vec![row("no_successor", None, None)],
@@ -247,7 +247,7 @@ pub(super) fn here_view(
             *view.behind.entry(owner.node.to_string()).or_default() += 1;
         }
         view.bytes_to_copy += bytes_to_copy(report, placement);
-        *view.roles.entry(text::role(report.status.role).to_owned()).or_default() += 1;
+        *view.roles.entry(report.status.role.into()).or_default() += 1;
         let active_move = moving(report, now).filter(|moving| moving.why.is_none());
         if let Some(moving) = active_move {
             view.moving += 1;
@@ -316,8 +316,8 @@ fn backends(listed: &Listed, view: &ClusterView) -> BackendsView {
 fn member(status: &MemberStatus, view: &ClusterView) -> MemberView {
     MemberView {
         id: status.id.to_string(),
-        kind: text::kind(status.kind).to_owned(),
-        state: text::state(status.state).to_owned(),
+        kind: status.kind.into(),
+        state: status.state.into(),
         generation: status.generation,
         incarnation: status.incarnation,
         gossip: if view.backends.is_some() { String::new() } else { status.gossip.to_string() },
@@ -391,7 +391,7 @@ pub(super) fn partition(map: &Map, partition: Partition, context: &PartitionCont
         state: if is_only_elected { "no_primary" } else { service.state.as_str() }.to_owned(),
         copies: service.copies,
         desired,
-        role: report.map(|report| text::role(report.status.role).to_owned()),
+        role: report.map(|report| report.status.role.into()),
         keys: report.map(|report| report.stats.keys),
         bytes: report.map(|report| report.stats.bytes()),
         log: report.map(|report| log(&report.status)),

@@ -91,7 +91,7 @@ fn reference_files_show_the_default_values() {
         assert_eq!(format!("{:?}", routing.headers), format!("{:?}", default.headers));
     }
     assert_eq!(proxy.proxy.routing.routes.len(), 11);
-    let tenants = &proxy.proxy.routing.policies["tenants"];
+    let tenants = &proxy.proxy.routing.routes.iter().find(|route| route.name == "tenants").unwrap().policy;
     assert_eq!(tenants.session_cookie.as_deref(), Some("seen"));
     assert!(proxy.proxy.routing.check().is_ok());
 }
@@ -224,8 +224,8 @@ fn body_idle_timeout_applies_to_clients_and_nodes() {
         only_reads: true,
         ..RoutePolicy::default()
     };
-    assert_eq!(proxy.routing.policies, [("r".to_owned(), expected)].into());
-    assert_eq!(read(", access: method }").routing.policies, [].into());
+    assert_eq!(proxy.routing.routes[0].policy, expected);
+    assert_eq!(read(", access: method }").routing.routes[0].policy, RoutePolicy::default());
 }
 
 #[test]

@@ -305,7 +305,7 @@ fn run(arguments: &ForwardArguments) -> Result<(), Failure> {
     if let Some(policy) = policy {
         let pool = PoolOptions::new(PoolSource::new(feed.clone()), &routing);
         routing.pools.insert(POOL.to_owned(), pool);
-        routing.policies.insert(ROUTE.to_owned(), policy);
+        routing.routes.last_mut().ok_or("the case has no route")?.policy = policy;
     }
     let edge = EdgeOptions { workers: 1, tls, ..EdgeOptions::default() };
     let options = ProxyOptions { edge, routing };
@@ -339,12 +339,11 @@ fn add_earlier_routes(
         if has_hosts {
             route.matching.host = Some(format!("site-{number}.example").parse()?);
         }
-        let mut policy = policy.clone();
+        route.policy = policy.clone();
         if has_guard && number == 1 {
-            policy.front_door =
+            route.policy.front_door =
                 Some(FrontDoor { deny: vec!["192.0.2.0/24".parse()?], ..FrontDoor::default() });
         }
-        routing.policies.insert(route.name.clone(), policy);
         routing.routes.insert(0, route);
     }
     Ok(())

@@ -33,11 +33,10 @@ impl RoutingOptions {
     /// What the routes need of a pool. `None` is the pool of the routes that name none.
     #[must_use]
     pub fn failover_need(&self, pool: Option<&str>) -> FailoverNeed<'_> {
-        let no_policy = RoutePolicy::default();
         let mut needed_by = None;
         let mut has_undecided_route = false;
         for route in &self.routes {
-            let policy = self.policies.get(&route.name).unwrap_or(&no_policy);
+            let policy = &route.policy;
             let is_reached = match pool {
                 Some(name) => policy.reaches(name),
                 None => !policy.has_pool() && !policy.has_answer(),

@@ -96,9 +96,8 @@ impl CallLimits {
 impl RouteLimits {
     /// The limits of each route, in the routes' order. The first one of `pools` is that of routes that name none.
     pub(crate) fn of_all(options: &RoutingOptions, pools: &[PublishedPool]) -> Vec<Self> {
-        let default_policy = RoutePolicy::default();
         let limits_of = |route: &crate::RouteOptions| {
-            let policy = options.policies.get(&route.name).unwrap_or(&default_policy);
+            let policy = &route.policy;
             let sticky_cookie = RouteCookie::of(options, route).map(Box::new);
             // A long connection needs its key for the table. These settings change what the key is read from.
             let changes_request =
@@ -132,7 +131,7 @@ impl RouteLimits {
                 .as_ref()
                 .and_then(|name| pools.iter().position(|pool| pool.name.as_ref() == Some(name)));
             Self {
-                key_rule: key_rule(route, policy),
+                key_rule: key_rule(route),
                 has_plain_servers: by_key.is_some() || pools[pool].is_plain,
                 // A call may have to wait for its pool.
                 calls: if by_key.is_some() {
@@ -200,13 +199,14 @@ pub(crate) fn longest_attempt(options: &RoutingOptions, name: Option<&str>, pool
             || policy.pool.as_deref() == name
             || policy.backup_pool.as_deref().is_some_and(|backup| Some(backup) == name)
     };
-    let policies = options.policies.values().filter(may_use_pool);
+    let policies = options.policies().filter(may_use_pool);
     let of_routes = policies.filter_map(|policy| policy.head_timeout.or(policy.total_timeout));
     of_routes.fold(pool.head_timeout, Duration::max)
 }
 
 /// [`RouteLimits::key_rule`].
-fn key_rule(route: &crate::RouteOptions, policy: &RoutePolicy) -> Option<u64> {
+fn key_rule(route: &crate::RouteOptions) -> Option<u64> {
+    let policy = &route.policy;
     let has_key =
         route.key.places().iter().any(|place| !matches!(place, KeySource::Unkeyed | KeySource::Sticky(_)));
     let path = route.key.has_path().then_some(&route.matching.path);

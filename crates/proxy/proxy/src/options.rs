@@ -47,8 +47,6 @@ pub struct ProxyOptions {
 pub struct RoutingOptions {
     /// Tried in this order; the first match wins. At most [`ROUTES_MAX`].
     pub routes: Vec<RouteOptions>,
-    /// The settings of single routes that differ from the general ones, by route name. Default: none.
-    pub policies: BTreeMap<String, RoutePolicy>,
     /// The front door of all routes, and of requests without a route. Default: none.
     pub front_door: Option<FrontDoor>,
     /// Which clients may send which requests, whatever route these take. Default: none.
@@ -142,6 +140,8 @@ pub struct RouteOptions {
     pub part: Option<KeyPart>,
     /// Which owners may respond to reads.
     pub reads: ReadConsistency,
+    /// The settings in which the route differs from the general ones.
+    pub policy: RoutePolicy,
 }
 
 /// Conditions for a request to match a route; all that are given must hold.
@@ -548,9 +548,6 @@ pub enum RouteError {
     /// More routes than [`ROUTES_MAX`].
     #[error("{0} routes; at most {ROUTES_MAX} are allowed")]
     TooMany(usize),
-    /// A policy names a route that does not exist.
-    #[error("a policy names the route `{0}`, which does not exist")]
-    UnknownRoute(String),
     /// A route names a pool that does not exist.
     #[error("route `{route}`: there is no pool `{pool}`")]
     UnknownPool {
@@ -595,8 +592,8 @@ pub enum RouteError {
 }
 
 impl RouteOptions {
-    /// The route of the key-value store, `/kv/{key...}`: the key is the rest of the path. Its name in metrics, logs and
-    /// [`RoutingOptions::policies`] is `/kv/{key}`.
+    /// The route of the key-value store, `/kv/{key...}`: the key is the rest of the path. Its name in metrics and logs
+    /// is `/kv/{key}`.
     #[must_use]
     #[expect(clippy::missing_panics_doc, reason = "the template is a constant")]
     pub fn store() -> Self {
@@ -615,6 +612,7 @@ impl RouteOptions {
             key: KeySource::Path(segment.to_owned()),
             part: None,
             reads: ReadConsistency::default(),
+            policy: RoutePolicy::default(),
         };
         route.check()?;
         Ok(route)
@@ -675,6 +673,11 @@ impl RouteOptions {
 }
 
 impl RoutingOptions {
+    /// The policy of each route.
+    pub fn policies(&self) -> impl Iterator<Item = &RoutePolicy> + Clone {
+        self.routes.iter().map(|route| &route.policy)
+    }
+
     /// The sender of a request that this peer has passed on.
     #[must_use]
     pub fn client(&self, headers: &HeaderMap, peer: IpAddr) -> Client {
@@ -695,21 +698,17 @@ impl RoutingOptions {
                 return Err(RouteError::Pseudonym(name.clone()));
             }
         }
-        let is_known = |name: &&String| self.routes.iter().any(|route| route.name == **name);
-        if let Some(name) = self.policies.keys().find(|name| !is_known(name)) {
-            return Err(RouteError::UnknownRoute(name.clone()));
-        }
         let is_missing = |pool: &&String| !self.pools.contains_key(*pool);
-        let missing = |(route, policy): (&String, &RoutePolicy)| {
+        let missing = |RouteOptions { name: route, policy, .. }: &RouteOptions| {
             let pool = policy.pool.iter().chain(&policy.backup_pool).find(is_missing)?.clone();
             Some(RouteError::UnknownPool { route: route.clone(), pool })
         };
-        if let Some(error) = self.policies.iter().find_map(missing) {
+        if let Some(error) = self.routes.iter().find_map(missing) {
             return Err(error);
         }
         let has_two_pools = |policy: &RoutePolicy| policy.pool.is_some() && policy.pool_by_key.is_some();
-        if let Some((route, _)) = self.policies.iter().find(|(_, policy)| has_two_pools(policy)) {
-            return Err(RouteError::TwoPools(route.clone()));
+        if let Some(route) = self.routes.iter().find(|route| has_two_pools(&route.policy)) {
+            return Err(RouteError::TwoPools(route.name.clone()));
         }
         self.check_tables()?;
         self.check_failover()?;
@@ -772,17 +771,6 @@ mod tests {
         for unknown in [First(vec![Host, path("id")]), AsSent(path("id").into())] {
             assert!(matches!(check(unknown), Err(RouteError::UnknownSegment { .. })));
         }
-    }
-
-    #[test]
-    fn policy_of_an_unknown_route_is_refused() {
-        let mut options = RoutingOptions {
-            policies: [("/kv/{key}".to_owned(), RoutePolicy::default())].into(),
-            ..RoutingOptions::default()
-        };
-        assert_eq!(options.check(), Err(RouteError::UnknownRoute("/kv/{key}".into())));
-        options.routes.push(RouteOptions::path("/kv/{key}", "key").unwrap());
-        assert_eq!(options.check(), Ok(()));
     }
 
     #[test]

@@ -12,7 +12,6 @@ use crate::routing::rewrite::PathRewrite;
 use crate::routing::table::PoolByKey;
 
 /// The settings in which one route differs from the others.
-/// [`RoutingOptions::policies`](crate::RoutingOptions::policies) has them by route name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RoutePolicy {
     /// Replaces [`UpstreamOptions::total_timeout`](crate::UpstreamOptions::total_timeout). Zero: no limit.

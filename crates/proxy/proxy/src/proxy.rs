@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use crate::layer::LayerFactory;
 use crate::metrics::Metrics;
-use crate::options::{ProxyOptions, RouteError, RoutingOptions};
+use crate::options::{ProxyOptions, RouteError, RouteOptions, RoutingOptions};
 use crate::router::{ClusterFeed, Router, RouterError, Routers};
 use crate::{PoolHold, TlsRenewer};
 
@@ -256,13 +256,13 @@ fn show_routes(metrics: &Metrics, routers: &Routers) {
     let (with_listener, with_routes): (Vec<_>, Vec<_>) =
         options.pools.iter().partition(|(_, pool)| pool.source.has_own_listener());
     in_pools.extend(with_listener.into_iter().map(|(pool, _)| (pool.as_str(), None)));
-    for route in options.routes.iter().map(|route| route.name.as_str()) {
-        let policy = options.policies.get(route);
-        if policy.is_none_or(|policy| policy.pool.is_none()) {
+    for RouteOptions { name, policy, .. } in &options.routes {
+        let route = name.as_str();
+        if policy.pool.is_none() {
             outside_pools.push(route);
         }
         let pools = with_routes.iter().map(|(pool, _)| pool.as_str());
-        let reached = pools.filter(|pool| policy.is_some_and(|policy| policy.reaches(pool)));
+        let reached = pools.filter(|pool| policy.reaches(pool));
         in_pools.extend(reached.map(|pool| (pool, Some(route))));
     }
     metrics.show_pools_and_routes(outside_pools, in_pools);

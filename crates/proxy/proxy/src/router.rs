@@ -29,7 +29,7 @@ use crate::attempts::hints::ClaimHints;
 use crate::layer::LayerFactory;
 use crate::limits::longest_attempt;
 use crate::metrics::WorkerMetrics;
-use crate::options::{RouteError, RoutingOptions};
+use crate::options::{RouteError, RouteOptions, RoutingOptions};
 use crate::response::access_log::{AccessLog, AccessLogError, AccessLogLine, HttpAccessLog};
 use crate::response::error::Problem;
 use crate::router_core::{PublishedOptions, RouterCore, RouterWorker, WorkerResources};
@@ -156,8 +156,9 @@ impl Routers {
         if let Some((door, before)) = options.front_door.as_mut().zip(previous_options.front_door.as_ref()) {
             door.keep_counts_of(before);
         }
-        for (route, policy) in &mut options.policies {
-            let before = previous_options.policies.get(route).and_then(|policy| policy.front_door.as_ref());
+        for RouteOptions { name, policy, .. } in &mut options.routes {
+            let before = previous_options.routes.iter().find(|route| route.name == *name);
+            let before = before.and_then(|route| route.policy.front_door.as_ref());
             policy.front_door.iter_mut().zip(before).for_each(|(door, before)| door.keep_counts_of(before));
         }
         let hold_capacity = if options.hold.limits == previous_options.hold.limits {

@@ -58,7 +58,7 @@ impl PublishedOptions {
             options.source.set_queue(options.queue);
             options.source.ramp().set_slow_start(if *is_plain { options.slow_start } else { Duration::ZERO });
         }
-        for policy in options.policies.values().filter(|policy| policy.owner_headers) {
+        for policy in options.policies().filter(|policy| policy.owner_headers) {
             let is_used = |pool: &&PublishedPool| policy.pool_by_key.is_some() || pool.name == policy.pool;
             pools.iter().filter(is_used).for_each(|pool| pool.options.source.remember_owners());
         }
@@ -79,9 +79,7 @@ impl PublishedOptions {
 
 /// The pools of these options. The first one is that of all routes that name none.
 fn published_pools(options: &RoutingOptions, source: &PoolSource) -> Vec<PublishedPool> {
-    let has_pool = |route: &RouteOptions| {
-        options.policies.get(&route.name).is_some_and(|policy| policy.has_pool() || policy.has_answer())
-    };
+    let has_pool = |route: &RouteOptions| route.policy.has_pool() || route.policy.has_answer();
     let is_only = options.pools.len() == 1 && options.routes.iter().all(has_pool);
     let is_plain = options.headers.plain_backends;
     let multiplexing = options.upstream.protocol.multiplexing().filter(|_| is_plain);

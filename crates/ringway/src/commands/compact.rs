@@ -52,8 +52,7 @@ pub(crate) async fn run(args: &CompactArgs) -> Result<ExitCode, Failure> {
 
 /// The live storage nodes with these names. Without names, all of them.
 fn choose_nodes<'m>(members: &'m MembersView, names: &[String]) -> Result<Vec<&'m MemberView>, Failure> {
-    let is_live_node =
-        |member: &&MemberView| member.kind == "node" && member.state == "alive" && member.admin.is_some();
+    let is_live_node = |member: &&MemberView| member.is_live_node() && member.admin.is_some();
     let nodes: Vec<_> = members.members.iter().filter(is_live_node).collect();
     if members.backends.is_some() || nodes.is_empty() {
         return Err(Failure::bad_input(format!(

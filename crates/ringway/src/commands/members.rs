@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use ringway_admin::api::{BackendsView, CompanionView, MemberView, MembersView};
+use ringway_admin::api::{BackendsView, CompanionView, MemberRole, MemberView, MembersView};
 use ringway_admin::client::AdminClient;
 use ringway_admin::text::{table, with_warming};
 
@@ -45,8 +45,8 @@ fn members(members: &[MemberView]) -> String {
     let row = |member: &MemberView| {
         [
             member.id.clone(),
-            member.kind.clone(),
-            member.state.clone(),
+            member.kind.to_string(),
+            member.state.to_string(),
             format!("{:.0} s", member.since_seconds),
             if member.ready { "yes" } else { "no" }.to_owned(),
             format!("{}.{}", member.generation, member.incarnation),
@@ -66,12 +66,12 @@ fn servers(members: &[MemberView], list: &BackendsView) -> String {
         let since = format!("{:.0} s", member.since_seconds);
         [
             member.id.clone(),
-            with_warming(&member.state, list.warming.get(&member.id)),
+            with_warming(member.state.as_str(), list.warming.get(&member.id)),
             since,
             problem.to_owned(),
         ]
     };
-    let servers = members.iter().filter(|member| member.kind == "node");
+    let servers = members.iter().filter(|member| member.kind == MemberRole::Node);
     table(
         ["backend", "state", "for", "problem of the last health check"],
         &servers.map(row).collect::<Vec<_>>(),
@@ -81,9 +81,9 @@ fn servers(members: &[MemberView], list: &BackendsView) -> String {
 /// Servers with their companions. An evicted server has no state, because no proxy checks it.
 fn announced(members: &[MemberView], list: &BackendsView) -> String {
     let row = |(id, companion): (&String, &CompanionView)| {
-        let member = members.iter().find(|member| member.id == *id && member.kind == "node");
-        let (state, since) =
-            member.map_or(("-", "-".to_owned()), |it| (&it.state, format!("{:.0} s", it.since_seconds)));
+        let member = members.iter().find(|member| member.id == *id && member.kind == MemberRole::Node);
+        let (state, since) = member
+            .map_or(("-", "-".to_owned()), |it| (it.state.as_str(), format!("{:.0} s", it.since_seconds)));
         let problem = list.failing.get(id).map_or("-", String::as_str);
         let state = with_warming(state, list.warming.get(id));
         [id, &companion.address, companion.phase.as_str(), &state, &since, &companion.state, problem]

@@ -9,9 +9,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use ringway_admin::api::{
-    BackendsView, CauseView, ClaimsView, FindingView, HereView, Level, MapView, MembersView, MoveRow,
-    NodeHealth, NodePhase, NodeView, OldProcessView, PoolView, PoolsView, TableView, WaitingView,
-    ZoneTrafficView,
+    BackendsView, CauseView, ClaimsView, FindingView, HereView, Level, MapView, MemberRole, MembersView,
+    MoveRow, NodeHealth, NodePhase, NodeView, OldProcessView, PartitionRole, PoolView, PoolsView, TableView,
+    WaitingView, ZoneTrafficView,
 };
 use ringway_admin::client::AdminClient;
 use ringway_admin::diagnosis::{Facts, NodeFacts, causes, diagnose};
@@ -24,10 +24,8 @@ use ringway_reason::finding::{Code, Finding, Subject};
 use serde::Serialize;
 
 use crate::cli::StatusArgs;
-use crate::commands::pools;
-use crate::commands::print;
-use crate::commands::stores;
 use crate::commands::watch::{self, Output, Repeat};
+use crate::commands::{pools, print, stores};
 use crate::exit::{self, Failure};
 use crate::log;
 use crate::progress_line::estimate;
@@ -432,7 +430,11 @@ fn render_nodes(members: &MembersView, map: &MapView) -> String {
             ));
         }
     }
-    let routers = members.members.iter().filter(|m| m.kind == "router" && m.state == "alive").count();
+    let routers = members
+        .members
+        .iter()
+        .filter(|m| m.kind == MemberRole::Router && m.state == NodeHealth::Alive)
+        .count();
     out.push_str(&format!("\nrouters alive: {routers}\n"));
     out
 }
@@ -463,12 +465,13 @@ fn render_backends(backends: &BackendsView, map: &MapView) -> String {
 
 /// Moves, elections and pauses.
 fn render_moves(claims: &ClaimsView, nodes: &BTreeMap<String, HereView>) -> String {
-    let count = |role: &str| nodes.values().filter_map(|report| report.roles.get(role)).sum::<u64>();
+    let count =
+        |role: PartitionRole| nodes.values().filter_map(|report| report.roles.get(&role)).sum::<u64>();
     let mut out = format!(
         "partitions to move: {}, moving: {}, electing a primary: {}\n",
         claims.to_move,
         nodes.values().map(|here| here.moving).sum::<u64>(),
-        count("taking_office") + count("sealed"),
+        count(PartitionRole::TakingOffice) + count(PartitionRole::Sealed),
     );
     let rows = nodes.iter().flat_map(|(id, report)| report.moves.iter().map(move |row| (id, row)));
     for (id, MoveRow { partition, moving }) in rows.take(MOVES_LISTED_MAX) {
@@ -483,7 +486,7 @@ fn render_moves(claims: &ClaimsView, nodes: &BTreeMap<String, HereView>) -> Stri
     }
     let waiting = nodes.values().flat_map(|report| report.waiting.iter().cloned());
     // Paused moves have a line of their own below, with the name of the operator.
-    for row in add_up_waiting(waiting).iter().filter(|row| row.why != "paused") {
+    for row in add_up_waiting(waiting).iter().filter(|row| !row.is_paused()) {
         out.push_str(&format!("{}\n", waiting_line(row)));
     }
     if claims.paused {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ringway_admin::OrderView;
-use ringway_admin::api::{NodePhase, StoreView, StoresView};
+use ringway_admin::api::{NodePhase, StoreState, StoreView, StoresView};
 use ringway_admin::client::AdminClient;
 use ringway_admin::text::{bytes, table};
 use ringway_member::clock::Clock;
@@ -21,7 +21,7 @@ pub(super) fn render(view: &StoresView) -> String {
     let row = |store: &StoreView| {
         [
             store.name.clone(),
-            store.state.clone(),
+            store.state.to_string(),
             store.partitions.to_string(),
             store.partitions_to_move.to_string(),
             store.partitions_to_clean.to_string(),
@@ -102,7 +102,7 @@ fn progress(view: &StoresView) -> String {
     }
     for store in &view.stores {
         match &store.problem {
-            _ if store.state == "down" => line += &format!("\n{} is down", store.name),
+            _ if store.state == StoreState::Down => line += &format!("\n{} is down", store.name),
             Some(problem) => line += &format!("\n{} waits: {problem}", store.name),
             None => {}
         }

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringway_backends::{KeyRouting, OwnerChanges, StateFile};
 use ringway_config::ProxyConfig;
-use ringway_proxy::{PoolByKey, RoutePolicy};
+use ringway_proxy::PoolByKey;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::pools;
@@ -51,9 +51,8 @@ impl DesiredKeyRouting {
             desired.add_settings(&section, text::of_table(table));
         }
         let routing = &config.proxy.routing;
-        let no_policy = RoutePolicy::default();
         for route in &routing.routes {
-            let policy = routing.policies.get(&route.name).unwrap_or(&no_policy);
+            let policy = &route.policy;
             if policy.has_answer() {
                 continue;
             }

@@ -428,11 +428,7 @@ fn routes_changed(before: &RoutingOptions, after: &RoutingOptions) -> Vec<String
     for route in &after.routes {
         match find(before, &route.name) {
             None => changed.push(format!("routes: `{}` is new", route.name)),
-            Some(old)
-                if old != *route || before.policies.get(&route.name) != after.policies.get(&route.name) =>
-            {
-                changed.push(format!("routes: `{}` has changed", route.name))
-            }
+            Some(old) if old != *route => changed.push(format!("routes: `{}` has changed", route.name)),
             Some(_) => {}
         }
     }

@@ -4,13 +4,14 @@
 mod brief;
 mod disk;
 mod findings;
-mod node_state;
 mod pools;
+mod states;
 mod stores;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 
+use ringway_control::Impairment;
 use ringway_reason::failure::Failure;
 use ringway_topology::Algorithm;
 use serde::{Deserialize, Serialize};
@@ -18,11 +19,11 @@ use serde::{Deserialize, Serialize};
 pub use self::brief::{BriefExplanation, BriefOwner};
 pub use self::disk::{CompactedView, CompactionOrder, DiskView};
 pub use self::findings::{CauseView, FindingView, Level, ProtocolView};
-pub use self::node_state::{NodeHealth, NodePhase};
 pub use self::pools::{
     KeyDecoding, KeyReadingView, LookupView, MissingPoolView, OldProcessView, PlaceView, PoolExplanationView,
     PoolView, PoolsView, RowView, TableRowsView, TableView, UnlistedView,
 };
+pub use self::states::{MemberRole, NodeHealth, NodePhase, OwnershipMode, PartitionRole, StoreState};
 pub use self::stores::{StoreView, StoresView};
 
 /// `/v1/map`: settings, nodes, and the number of partitions that each node owns.
@@ -102,6 +103,17 @@ pub struct WaitingView {
     pub partitions: u64,
 }
 
+impl WaitingView {
+    /// [`Self::why`] while an operator has paused the moves.
+    pub const PAUSED: &str = "paused";
+
+    /// Whether the partitions wait only for `ringway resume`.
+    #[must_use]
+    pub fn is_paused(&self) -> bool {
+        self.why == Self::PAUSED
+    }
+}
+
 impl From<AwaitedView> for WaitingView {
     fn from(AwaitedView { node, why, partitions }: AwaitedView) -> Self {
         Self { why, node: Some(node), detail: None, partitions }
@@ -158,7 +170,7 @@ pub struct HeldBackView {
 pub struct HereView {
     /// The number of partitions by the node's role: `primary`, `taking_office`, `replica`, `sealed`, `joiner`,
     /// `former`.
-    pub roles: BTreeMap<String, u64>,
+    pub roles: BTreeMap<PartitionRole, u64>,
     /// The first moves from this node, ascending by partition.
     pub moves: Vec<MoveRow>,
     /// The number of all moves from this node.
@@ -231,8 +243,8 @@ pub struct ClusterSettingsView {
     pub epsilon_ppm: u32,
     /// The placement, for example `balanced` or `tokens/V`.
     pub placement: String,
-    /// `derived` or `claimed`.
-    pub ownership: String,
+    /// How the owners of a partition are decided.
+    pub ownership: OwnershipMode,
 }
 
 /// One node of the map.
@@ -252,7 +264,8 @@ pub struct NodeView {
     /// A fault of the node: `disk_full`, `disk_slow`, `store_fails`, `cpu_starved`, `data_port_blocked`, `link_flaps`,
     /// `crash_loop`, `compacting` or `cut_off`. During the fault, other owners lead the node's partitions.
     #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub impaired: Option<String>,
+    #[serde(serialize_with = "states::write_impairment", deserialize_with = "states::read_impairment")]
+    pub impaired: Option<Impairment>,
     /// The address of the node's data listener.
     pub data: String,
     /// Whether the node is meant to own partitions.
@@ -553,6 +566,32 @@ pub struct ZoneTrafficView {
     pub other_bytes: u64,
 }
 
+/// The sources of a list that have their own remedies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SourceKind {
+    /// The configuration file.
+    List,
+    /// Backends that announce themselves.
+    Gossip,
+    /// The pods of a service.
+    Kubernetes,
+    /// Any other source.
+    Other,
+}
+
+impl SourceKind {
+    /// The kind of a [`BackendsView::source`].
+    #[must_use]
+    pub fn of(setting: &str) -> Self {
+        match setting.rsplit('.').next() {
+            Some("list") => Self::List,
+            Some("gossip") => Self::Gossip,
+            Some("kubernetes") => Self::Kubernetes,
+            _ => Self::Other,
+        }
+    }
+}
+
 /// The state of a list of ordinary servers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct BackendsView {
@@ -630,10 +669,10 @@ impl MembersView {
 pub struct MemberView {
     /// The member's id.
     pub id: String,
-    /// `node` or `router`; `unknown` until its record arrives.
-    pub kind: String,
-    /// `alive`, `suspect`, `dead` or `left`.
-    pub state: String,
+    /// What the member is.
+    pub kind: MemberRole,
+    /// Whether the member runs.
+    pub state: NodeHealth,
     /// The member's restart count.
     pub generation: u64,
     /// The member's refutation count within this generation.
@@ -648,6 +687,14 @@ pub struct MemberView {
     pub version: String,
     /// Seconds since the responding process noticed the member's last change of state.
     pub since_seconds: f64,
+}
+
+impl MemberView {
+    /// Whether the member is a node that responds.
+    #[must_use]
+    pub fn is_live_node(&self) -> bool {
+        self.kind == MemberRole::Node && self.state == NodeHealth::Alive
+    }
 }
 
 /// `/v1/partitions`: one page of claims.
@@ -686,9 +733,9 @@ pub struct PartitionView {
     /// The desired owners, primary first. Only in `claimed` ownership.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub desired: Option<Vec<String>>,
-    /// The role of the responding node: `primary`, `taking_office`, `replica`, `sealed`, `joiner` or `former`.
+    /// The role of the responding node.
     #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub role: Option<String>,
+    pub role: Option<PartitionRole>,
     /// The number of this partition's keys in the store of the responding node.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub keys: Option<u64>,

@@ -1,7 +1,9 @@
 //! The response of `/v1/stores`.
 
-use crate::api::NodePhase;
 use serde::{Deserialize, Serialize};
+
+use super::StoreState;
+use crate::api::NodePhase;
 
 /// A pool whose companions move the values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,8 +21,8 @@ pub struct StoresView {
 pub struct StoreView {
     /// The announced name.
     pub name: String,
-    /// `serving`, `waiting` or `down`.
-    pub state: String,
+    /// Whether the store takes requests.
+    pub state: StoreState,
     /// Whether the store is meant to own partitions.
     pub phase: NodePhase,
     /// The weight in the placement.

@@ -7,7 +7,7 @@ use std::fmt;
 
 use ringway_control::Impairment;
 
-use crate::api::{HereView, MapView, NodeHealth, NodeView};
+use crate::api::{HereView, MapView, NodeHealth, NodeView, PartitionRole};
 use crate::reports::NodeReports;
 
 /// The least number of copies with which a partition has a quorum without one of its owners.
@@ -82,7 +82,7 @@ pub(super) fn find_obstacle(step: Step, me: &str, map: &MapView, reports: &NodeR
 }
 
 fn unavailable(node: &NodeView) -> Option<Obstacle> {
-    let why = match node.impaired.as_deref().and_then(Impairment::named) {
+    let why = match node.impaired {
         _ if node.health != NodeHealth::Alive => format!("it is {}", node.health),
         Some(Impairment::DiskFull) => return Some(Obstacle::Full(node.id.clone())),
         Some(fault @ Impairment::StoreFails) => fault.words().0.to_owned(),
@@ -98,11 +98,14 @@ fn is_compacting(report: &HereView) -> bool {
 /// Whether a node moves partitions, or will without further news. A primary that has not heard of the compaction would
 /// give its partition back.
 fn may_move(report: &HereView) -> bool {
-    report.moving > 0 || report.waiting.iter().any(|row| row.node.is_none() && row.why != "paused")
+    report.moving > 0 || report.waiting.iter().any(|row| row.node.is_none() && !row.is_paused())
 }
 
 fn led_partitions(report: &HereView) -> u64 {
-    ["primary", "taking_office"].iter().filter_map(|role| report.roles.get(*role)).sum()
+    [PartitionRole::Primary, PartitionRole::TakingOffice]
+        .iter()
+        .filter_map(|role| report.roles.get(role))
+        .sum()
 }
 
 impl Obstacle {

@@ -49,7 +49,8 @@ fn add_fault(rng: &mut Rng, map: &mut MapView, reports: &mut NodeReports) -> &'s
             "a node is down"
         }
         4 => {
-            map.nodes[other].impaired = Some(["disk_full", "store_fails"][rng.below(2) as usize].to_owned());
+            map.nodes[other].impaired =
+                Some([Impairment::DiskFull, Impairment::StoreFails][rng.below(2) as usize]);
             "a disk takes no entries"
         }
         5 => {
@@ -70,11 +71,11 @@ fn add_fault(rng: &mut Rng, map: &mut MapView, reports: &mut NodeReports) -> &'s
             "a primary may give its partition back"
         }
         9 => {
-            report(reports, "n1").roles.insert("primary".to_owned(), 1);
+            report(reports, "n1").roles.insert(PartitionRole::Primary, 1);
             "n1 is a primary"
         }
         _ => {
-            report(reports, "n1").roles.insert("taking_office".to_owned(), 1);
+            report(reports, "n1").roles.insert(PartitionRole::TakingOffice, 1);
             "n1 is elected"
         }
     }
@@ -107,7 +108,7 @@ fn claim_of_another_node_stops_only_a_node_that_lacks_the_turn() {
 #[test]
 fn node_with_a_full_disk_may_compact_although_it_lags() {
     let (mut map, mut reports) = quiet_cluster();
-    map.nodes[0].impaired = Some("disk_full".to_owned());
+    map.nodes[0].impaired = Some(Impairment::DiskFull);
     report(&mut reports, "n2").behind.insert("n1".to_owned(), 9);
     let obstacles =
         [Step::HandOver, Step::Compact, Step::End].map(|step| find_obstacle(step, "n1", &map, &reports));

@@ -9,7 +9,7 @@ use super::NodeFacts;
 use super::disk_space::{MAKE_SPACE, low_disks};
 use crate::api::{
     BackendsView, ClaimsView, HeldBackView, MapView, MembersView, NodeHealth, NodePhase, NodeView,
-    ServiceView,
+    ServiceView, SourceKind,
 };
 use crate::reports::NodeReports;
 use crate::text;
@@ -174,14 +174,17 @@ fn unavailable_node(node: &NodeView, members: &MembersView, map: &MapView) -> Fi
     match (node.health, failed_check) {
         (_, Some(reason)) if is_announced => problem(format!("{fault}; {reason}"), &step),
         (NodeHealth::Left, Some(reason))
-            if members.backends.iter().any(|list| list.source.ends_with(".gossip")) =>
+            if members.backends.iter().any(|list| SourceKind::of(&list.source) == SourceKind::Gossip) =>
         {
             let remedy =
                 if has_failover { "announce another backend in this pool" } else { "start it again" };
             problem(format!("{fault}; {reason}"), remedy)
         }
         (NodeHealth::Left, Some(reason))
-            if !members.backends.iter().any(|list| list.source.ends_with(".kubernetes")) =>
+            if !members
+                .backends
+                .iter()
+                .any(|list| SourceKind::of(&list.source) == SourceKind::Kubernetes) =>
         {
             problem(format!("{fault}; {reason}"), "list it with an address at which it runs")
         }
@@ -218,18 +221,18 @@ fn evicted_node(node: &NodeView, claims: &ClaimsView) -> Finding {
 /// A node with a fault of its disk, its process or its network. Other owners lead its partitions.
 fn impaired_node(node: &NodeView) -> Option<Finding> {
     let (id, subject) = (&node.id, of_node(&node.id));
-    Some(match node.impaired.as_deref()? {
-        "store_fails" => {
+    Some(match node.impaired? {
+        Impairment::StoreFails => {
             let fault = format!("the disk of {id} fails: other owners lead its partitions meanwhile");
             let remedy = "replace the disk, and start the node with an empty data_dir";
             Finding::problem(Code::DiskFails, subject, fault, remedy)
         }
-        "disk_full" => {
+        Impairment::DiskFull => {
             let fault = format!("the disk of {id} is full: it takes no values and no copies");
             Finding::warning(Code::DiskFull, subject, fault, MAKE_SPACE)
         }
         // A problem, so that `status --wait` does not let an operator stop a second node.
-        "compacting" => {
+        Impairment::Compacting => {
             let (fault, remedy) = Impairment::Compacting.words();
             Finding::problem(
                 Code::NodeImpaired,
@@ -238,8 +241,8 @@ fn impaired_node(node: &NodeView) -> Option<Finding> {
                 remedy,
             )
         }
-        name => {
-            let (fault, remedy) = Impairment::named(name)?.words();
+        other => {
+            let (fault, remedy) = other.words();
             Finding::warning(
                 Code::NodeImpaired,
                 subject,
@@ -416,11 +419,10 @@ fn unknown_disks(reports: &NodeReports, map: &MapView) -> Vec<Finding> {
 fn lagging_nodes(reports: &NodeReports, map: &MapView) -> Vec<Finding> {
     let is_alive = |id: &str| map.nodes.iter().any(|node| node.id == id && node.health == NodeHealth::Alive);
     let lagging = reports.lagging_copies().into_iter().filter(|(node, _)| is_alive(node));
-    let impairment =
-        |id: &str| map.nodes.iter().find(|node| node.id == id).and_then(|node| node.impaired.as_deref());
+    let impairment = |id: &str| map.nodes.iter().find(|node| node.id == id).and_then(|node| node.impaired);
     let problems = lagging.map(|(node, copies)| {
         let fault = format!("{node} lacks the latest writes of {copies} partitions");
-        let (state, remedy) = match impairment(node).and_then(Impairment::named).map(Impairment::words) {
+        let (state, remedy) = match impairment(node).map(Impairment::words) {
             Some((fault, remedy)) => (format!(": {fault}"), remedy),
             None => (
                 String::new(),

@@ -71,7 +71,7 @@ impl ShortageJudge<'_> {
 
     fn symptom_of_node(&self, id: &str, finding: &Finding) -> Option<Symptom> {
         let node = self.map.nodes.iter().find(|node| node.id == id)?;
-        let impairment = node.impaired.as_deref().and_then(Impairment::named);
+        let impairment = node.impaired;
         if !matches!(impairment, None | Some(Impairment::LinkFlaps | Impairment::CpuStarved)) {
             return None;
         }

@@ -39,7 +39,7 @@ impl Cluster {
     }
 
     fn with_formerly_silent_n2(mut self) -> Self {
-        self.map.nodes[1].impaired = Some("link_flaps".to_owned());
+        self.map.nodes[1].impaired = Some(Impairment::LinkFlaps);
         self.of_proxy.push(Finding::warning(Code::BackendFails, n2(), "the network loses requests", "ping"));
         self
     }
@@ -131,7 +131,7 @@ fn cpu_shortage_does_not_hide_a_broken_path() {
 #[test]
 fn cpu_shortage_does_not_hide_a_blocked_port() {
     let mut cluster = Cluster::waiting([90; 3]);
-    cluster.map.nodes[1].impaired = Some("data_port_blocked".to_owned());
+    cluster.map.nodes[1].impaired = Some(Impairment::DataPortBlocked);
     assert_eq!(cluster.codes(), ["node_impaired"]);
 }
 

@@ -28,5 +28,5 @@ pub(super) fn low_disks(reports: &NodeReports, map: &MapView) -> Vec<Finding> {
 }
 
 fn is_full(node: &NodeView) -> bool {
-    node.impaired.as_deref() == Some(Impairment::DiskFull.as_str())
+    node.impaired == Some(Impairment::DiskFull)
 }

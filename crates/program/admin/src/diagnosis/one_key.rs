@@ -23,7 +23,7 @@ pub(crate) enum KeyOrigin {
 
 impl KeyOrigin {
     pub(crate) fn of(routing: &RoutingOptions) -> Self {
-        if routing.policies.values().any(|policy| policy.pool_by_key.is_some()) {
+        if routing.policies().any(|policy| policy.pool_by_key.is_some()) {
             Self::ChoiceOfPool
         } else if routing.routes.iter().any(|route| route.key.has_client()) {
             Self::ClientAddress

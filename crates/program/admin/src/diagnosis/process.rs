@@ -12,7 +12,9 @@ use super::one_key::{self, KeyOrigin};
 use super::requests::RequestHistory;
 use super::unusual::UnusualNode;
 use super::zones::{self, ProxyZone};
-use crate::api::{MapView, MembersView, MissingPoolView, NodeHealth, NodePhase, NodeView, TableView};
+use crate::api::{
+    MapView, MembersView, MissingPoolView, NodeHealth, NodePhase, NodeView, SourceKind, TableView,
+};
 use crate::hot::HotView;
 use crate::{CertificateDates, announced, text};
 
@@ -222,7 +224,7 @@ fn drained_node(node: &NodeView, view: &ClusterView) -> Option<Finding> {
             ),
         ),
         (NodePhase::Leaving, true)
-            if view.backends.iter().any(|list| list.source.ends_with(".kubernetes")) =>
+            if view.backends.iter().any(|list| SourceKind::of(&list.source) == SourceKind::Kubernetes) =>
         {
             (
                 format!("{id} is drained: other pods have its keys"),

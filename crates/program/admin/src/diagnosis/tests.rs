@@ -1,5 +1,7 @@
 //! The rules about clusters, through [`diagnose`].
 
+use ringway_control::Impairment;
+
 use super::*;
 use crate::api::{
     ClaimsView, ClusterSettingsView, DiskView, HeldBackView, HereView, NodeHealth, NodePhase, NodeView,
@@ -29,7 +31,7 @@ pub(crate) fn map() -> MapView {
             hash_seed: 0,
             epsilon_ppm: 0,
             placement: "balanced".into(),
-            ownership: "claimed".into(),
+            ownership: crate::api::OwnershipMode::Claimed,
         },
         digest: "d".into(),
         nodes: Vec::new(),
@@ -150,7 +152,7 @@ fn nearly_full_disk_is_a_warning_in_both_kinds_of_ownership() {
     let reports = NodeReports { by_node: by_node.into(), ..NodeReports::default() };
     for claims in [map().claims, None] {
         let mut map = MapView { nodes: ["n1", "n2", "n3"].map(node).into(), claims, ..map() };
-        map.nodes[2].impaired = Some("disk_full".to_owned());
+        map.nodes[2].impaired = Some(Impairment::DiskFull);
         let findings = of_reports(&reports, &[], &map);
         let codes: Vec<_> = findings.iter().map(|it| (it.code, it.subject.backend().unwrap())).collect();
         assert_eq!(codes, [(Code::DiskFull, "n3"), (Code::DiskLow, "n2")]);
@@ -161,7 +163,7 @@ fn nearly_full_disk_is_a_warning_in_both_kinds_of_ownership() {
 #[test]
 fn compacting_node_is_a_problem_so_that_no_second_node_is_stopped() {
     let mut map = MapView { nodes: ["n1", "n2", "n3"].map(node).into(), ..map() };
-    map.nodes[1].impaired = Some("compacting".to_owned());
+    map.nodes[1].impaired = Some(Impairment::Compacting);
     let findings = of_reports(&NodeReports::default(), &[], &map);
     let finding = findings.iter().find(|finding| finding.code == Code::NodeImpaired).unwrap();
     assert!(!finding.is_warning() && finding.fault.starts_with("n2 counts in no quorum"), "{finding:?}");
@@ -170,7 +172,7 @@ fn compacting_node_is_a_problem_so_that_no_second_node_is_stopped() {
 #[test]
 fn removed_node_that_owns_nothing_has_no_findings() {
     let mut map = MapView { nodes: ["n1", "n2", "n3", "n4"].map(node).into(), ..map() };
-    map.nodes[3].impaired = Some("crash_loop".to_owned());
+    map.nodes[3].impaired = Some(Impairment::CrashLoop);
     map.nodes[3].health = NodeHealth::Dead;
     map.nodes[3].phase = NodePhase::Evicted;
     for (owned, has_findings) in [(1, true), (0, false)] {

@@ -110,7 +110,7 @@ pub(super) fn process_findings(pool: &AdminState) -> Vec<Finding> {
     let Some(process) = pool.process.get().and_then(std::sync::Weak::upgrade) else { return Vec::new() };
     let is_only = process.sources.has_pools_only
         && process.sources.pools.as_ref().is_some_and(|all| all.names().len() == 1);
-    let has_tables = (pool.sources.routing)().policies.values().any(|policy| policy.pool_by_key.is_some());
+    let has_tables = (pool.sources.routing)().policies().any(|policy| policy.pool_by_key.is_some());
     let concerns_pool = |finding: &Finding| match finding.subject {
         Subject::Process => true,
         Subject::Table(_) => has_tables,

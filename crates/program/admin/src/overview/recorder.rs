@@ -77,8 +77,9 @@ impl Recorder {
             past.whole_requests.add_unjudged(now, &whole);
             past.whole_traffic.add(now, whole);
         }
-        let outside =
-            totals.outside_pools(|route| routing.policies.get(route).is_some_and(|it| it.pool.is_some()));
+        let outside = totals.outside_pools(|route| {
+            routing.routes.iter().any(|it| it.name == route && it.policy.pool.is_some())
+        });
         add_traffic(
             process,
             step,
@@ -164,8 +165,8 @@ fn add_traffic(state: &AdminState, step: Step, judged: &TrafficTotals, traffic: 
     let routing = (sources.routing)();
     // In a pool, the requests of such a route are judged like all others.
     let by_key =
-        routing.policies.iter().filter(|(_, it)| it.pool_by_key.is_some() && sources.events.pool().is_none());
-    let table_routes: Vec<_> = by_key.map(|(name, _)| name.as_str()).collect();
+        routing.routes.iter().filter(|it| it.policy.pool_by_key.is_some() && sources.events.pool().is_none());
+    let table_routes: Vec<_> = by_key.map(|route| route.name.as_str()).collect();
     let standards = Standards {
         limits: routing.failures,
         protocol: &*sources.protocol,
@@ -195,7 +196,7 @@ fn finish_step(state: &AdminState, now: Duration) {
 
 /// Looks for the hottest key of a pool in the tables that lead to it. Their keys are no secret to operators.
 fn find_hot_row(process: &AdminState, pool: &AdminState, routing: &RoutingOptions) {
-    let by_key = routing.policies.values().filter_map(|policy| policy.pool_by_key.as_ref());
+    let by_key = routing.policies().filter_map(|policy| policy.pool_by_key.as_ref());
     let mut tables = by_key.filter_map(pools::table_of).peekable();
     let Some(hash) =
         tables.peek().and_then(|_| hot::hottest_key(&(pool.sources.key_rates)(), HOT_ROW_SHARE_MIN))

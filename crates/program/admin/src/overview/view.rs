@@ -103,20 +103,20 @@ pub(crate) fn pools(state: &AdminState) -> PoolsView {
     let past = state.overview.past();
     let mut minutes = past.whole_requests.routes();
     let routes = routing.routes.iter().filter(|_| !pools.is_empty()).map(|route| {
-        let policy = routing.policies.get(&route.name);
+        let policy = &route.policy;
         RouteView {
             name: route.name.clone(),
             minute: minutes.remove(&route.name).unwrap_or_default(),
-            pool: policy.and_then(|policy| policy.pool.clone()),
-            table: policy.and_then(|policy| pools::table_of(policy.pool_by_key.as_ref()?)).map(str::to_owned),
+            pool: policy.pool.clone(),
+            table: policy.pool_by_key.as_ref().and_then(pools::table_of).map(str::to_owned),
         }
     });
     let key_readings = routing.routes.iter().filter_map(|route| {
-        let policy = routing.policies.get(&route.name);
+        let policy = &route.policy;
         Some(KeyReadingView {
             route: route.name.clone(),
-            pool: policy.and_then(|policy| policy.pool.clone()),
-            table: policy.and_then(|policy| pools::table_of(policy.pool_by_key.as_ref()?)).map(str::to_owned),
+            pool: policy.pool.clone(),
+            table: policy.pool_by_key.as_ref().and_then(pools::table_of).map(str::to_owned),
             decoding: KeyDecoding::of(&route.key)?,
         })
     });

@@ -20,10 +20,11 @@ pub(super) fn proxy_zone(state: &AdminState) -> Option<ProxyZone> {
     }
     let routing = (sources.routing)();
     let name = routing.zone.clone().filter(|zone| zone.as_str() != ZONE_OF_BACKENDS)?;
-    let leads_here = |route: &str| {
-        sources.events.pool().is_some() || routing.policies.get(route).is_none_or(|policy| !policy.has_pool())
-    };
-    let has_any_reads = routing.routes.iter().any(|route| route.reads.is_any() && leads_here(&route.name));
+    let is_named_pool = sources.events.pool().is_some();
+    let has_any_reads = routing
+        .routes
+        .iter()
+        .any(|route| route.reads.is_any() && (is_named_pool || !route.policy.has_pool()));
     Some(ProxyZone { name, has_any_reads })
 }
 

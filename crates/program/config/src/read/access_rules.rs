@@ -165,11 +165,8 @@ pub(super) fn check_routes(items: &[Field<'_>], routing: &RoutingOptions) {
     }
     let removed = routing.removed_headers();
     for (item, route) in items.iter().zip(&routing.routes) {
-        let policy = routing.policies.get(&route.name);
-        if let Some(policy) = policy {
-            refuse_removed_header(item, &policy.conditions, &removed);
-        }
-        refuse_narrow_route(item, route, policy.and_then(|policy| policy.front_door.as_ref()));
+        refuse_removed_header(item, &route.policy.conditions, &removed);
+        refuse_narrow_route(item, route, route.policy.front_door.as_ref());
     }
     for GuardFlaw { route, guard, kind } in routing.guard_flaws() {
         let guarded = format!("routes[{guard}], `{}`", echo(&routing.routes[guard].name));

@@ -52,7 +52,7 @@ fn warn_of_notices(section: &Section<'_>, auth: &ClientAuth) {
 /// Refuses the ways in on which no client can have a certificate.
 pub(super) fn check_listeners(root: &Section<'_>, edge: &EdgeOptions, routing: &RoutingOptions) {
     let Some(ClientAuthOptions { is_required, .. }) = edge.client_tls else { return };
-    let mut doors = routing.policies.values().flat_map(|policy| &policy.front_door);
+    let mut doors = routing.policies().flat_map(|policy| &policy.front_door);
     let (problem, remedy) = if !root.has("", "tls") {
         ("is set, and the file has no `tls`", "add `tls: [{ certificate: FILE, key: FILE }]`")
     } else if is_required && edge.listen_socket.is_some() {
@@ -71,7 +71,7 @@ pub(super) fn check_listeners(root: &Section<'_>, edge: &EdgeOptions, routing: &
 /// Checks the routes that use a certificate's name. A header that carries the name on one route is removed from the
 /// requests of all routes, because a backend cannot tell by which route a request came.
 pub(super) fn guard_routes(root: &Section<'_>, routing: &mut RoutingOptions) {
-    let doors = routing.policies.values().flat_map(|policy| &policy.front_door).chain(&routing.front_door);
+    let doors = routing.policies().flat_map(|policy| &policy.front_door).chain(&routing.front_door);
     let mut removals = Vec::new();
     for change in doors.flat_map(|door| &door.request) {
         let (HeaderChange::Set(name, value) | HeaderChange::Add(name, value)) = change else { continue };

@@ -84,9 +84,9 @@ pub(super) fn settle_routes(
     routing: &mut RoutingOptions,
     pools: &BTreeMap<String, PoolSettings>,
 ) {
-    for (item, route) in items.iter().zip(&routing.routes) {
-        let policy = routing.policies.get(&route.name).cloned().unwrap_or_default();
-        let failovers = failovers_of_own_pools(&policy, routing.failover, pools);
+    for (item, route) in items.iter().zip(&mut routing.routes) {
+        let policy = &mut route.policy;
+        let failovers = failovers_of_own_pools(policy, routing.failover, pools);
         if policy.spread.is_some() && policy.pool_by_key.is_some() && !failovers.contains(&true) {
             item.refuse("`spread` has no effect, because no pool of the route has `failover`")
                 .accepted("`spread` in a route whose backends can all serve every read")
@@ -97,7 +97,7 @@ pub(super) fn settle_routes(
         let passes_by_default = matches!(&route.key, KeySource::First(places) if places.last() == Some(&KeySource::Unkeyed))
             && !item.has_key("without_key");
         if passes_by_default && failovers.contains(&false) {
-            routing.policies.insert(route.name.clone(), RoutePolicy { writes_need_key: true, ..policy });
+            policy.writes_need_key = true;
         }
     }
 }
@@ -181,7 +181,7 @@ mod tests {
         let Config::Proxy(config) = load_str("f.yaml", &text).unwrap().config else {
             panic!("the file is a proxy's")
         };
-        (config.pools["a"].failover == Some(true), config.proxy.routing.policies["r"].writes_need_key)
+        (config.pools["a"].failover == Some(true), config.proxy.routing.routes[0].policy.writes_need_key)
     }
 
     #[test]

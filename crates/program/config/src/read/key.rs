@@ -358,8 +358,7 @@ fn check_order(field: &Field<'_>, sources: &[KeySource]) -> Option<()> {
 
 /// Refuses a key in the body for storage nodes, which must find the key in the head.
 pub(super) fn check_body(item: &Field<'_>, route: &RouteOptions, routing: &RoutingOptions) {
-    let no_policy = RoutePolicy::default();
-    let policy = routing.policies.get(&route.name).unwrap_or(&no_policy);
+    let policy = &route.policy;
     let has_storage_nodes = !policy.has_pool() && !routing.headers.plain_backends;
     if has_storage_nodes && route.key.has_body() {
         item.refuse("a key in the body cannot be used with the nodes of `gossip`")

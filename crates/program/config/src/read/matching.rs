@@ -331,14 +331,14 @@ fn method(field: &Field<'_>, severity: Severity) -> Option<Method> {
 mod tests {
     use crate::{Config, load_str};
 
-    /// The routes and policies of a file whose only route has these lines under `match`.
+    /// The routes of a file whose only route has these lines under `match`.
     fn routes(lines: &str) -> String {
         let lines = lines.replace('\n', "\n      ");
         let text = format!(
             "backends: {{ list: {{ a: '10.0.0.1:80' }} }}\nroutes:\n  - key: {{ host: true }}\n    match:\n      {lines}\n"
         );
         let Config::Proxy(config) = load_str("f.yaml", &text).unwrap().config else { panic!("{text}") };
-        format!("{:?} {:?}", config.proxy.routing.routes, config.proxy.routing.policies)
+        format!("{:?}", config.proxy.routing.routes)
     }
 
     #[test]

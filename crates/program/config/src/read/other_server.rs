@@ -48,10 +48,11 @@ pub(super) fn read(root: &Section<'_>, route: &Section<'_>, policy: &mut RoutePo
 }
 
 /// Refuses `spread` in a route whose keys must stay at one backend, or have none.
-pub(super) fn check_spread(item: &Field<'_>, route: &RouteOptions, routing: &RoutingOptions) {
-    let Some(policy) = routing.policies.get(&route.name).filter(|policy| policy.spread.is_some()) else {
+pub(super) fn check_spread(item: &Field<'_>, route: &RouteOptions) {
+    let policy = &route.policy;
+    if policy.spread.is_none() {
         return;
-    };
+    }
     let conflicts = [
         (policy.busy.is_some(), "together with `busy`", "both choose a key's backend by load"),
         (route.key.sticky_cookie().is_some(), "together with a sticky cookie", "a session is at one backend"),
@@ -80,8 +81,7 @@ pub(super) fn check_spread(item: &Field<'_>, route: &RouteOptions, routing: &Rou
 pub(super) fn keep_pools_awake(pools: &mut BTreeMap<String, PoolSettings>, routing: &RoutingOptions) {
     let needs_state = |policy: &&RoutePolicy| policy.busy.is_some() || policy.backup_pool.is_some();
     for name in routing
-        .policies
-        .values()
+        .policies()
         .filter(needs_state)
         .flat_map(|policy| policy.pool.iter().chain(&policy.backup_pool))
     {

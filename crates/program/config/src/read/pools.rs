@@ -9,7 +9,7 @@ use ringway_control::backends::BACKENDS_MAX;
 use ringway_proxy::edge::EdgeOptions;
 use ringway_proxy::options::ROUTES_MAX;
 use ringway_proxy::options::UpstreamProtocol;
-use ringway_proxy::{HoldOptions, KeySource, RoutePolicy, RoutingOptions, Unlisted};
+use ringway_proxy::{HoldOptions, KeySource, RoutingOptions, Unlisted};
 use ringway_topology::ClusterName;
 
 use super::network::Network;
@@ -164,19 +164,6 @@ pub(super) fn are_all_redis(root: &Section<'_>) -> bool {
     pools.is_some_and(|pools| !pools.is_empty() && pools.iter().all(|pool| pool.value.has_key("redis")))
 }
 
-/// Whether requests of a route can reach a pool.
-fn reaches(routing: &RoutingOptions, route: &str, pool: &str) -> bool {
-    let policy = routing.policies.get(route);
-    policy.is_some_and(|policy| match &policy.pool_by_key {
-        Some(by_key) => by_key.may_choose(pool),
-        None => policy.pool.iter().chain(&policy.backup_pool).any(|own| own == pool),
-    })
-}
-
-fn has_pool(routing: &RoutingOptions, route: &str) -> bool {
-    routing.policies.get(route).is_some_and(|policy: &RoutePolicy| policy.has_pool() || policy.has_answer())
-}
-
 /// Checks that every route has a pool and every pool a route.
 pub(super) fn check_routes(
     root: &Section<'_>,
@@ -185,7 +172,7 @@ pub(super) fn check_routes(
 ) {
     let Some(section) = root.field("pools").filter(|_| !pools.is_empty()) else { return };
     let names = pools.keys().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
-    let without = routing.routes.iter().find(|route| !has_pool(routing, &route.name));
+    let without = routing.routes.iter().find(|route| !route.policy.has_pool() && !route.policy.has_answer());
     if let Some(route) = without.filter(|_| are_all(root)) {
         root.refuse("routes", format!("the route `{}` names no pool", echo(&route.name)))
             .accepted(format!("`pool: NAME` in each route, with one of {names}"))
@@ -214,7 +201,7 @@ pub(super) fn check_routes(
         return;
     }
     let is_used = |name: &str| {
-        pools[name].redis.is_some() || routing.routes.iter().any(|route| reaches(routing, &route.name, name))
+        pools[name].redis.is_some() || routing.routes.iter().any(|route| route.policy.reaches(name))
     };
     for entry in section.entries(POOLS_MAX, POOL_LINES) {
         let Some(name) = entry.name.text().filter(|name| pools.contains_key(*name) && !is_used(name)) else {
@@ -243,7 +230,7 @@ pub(super) fn check_redis(
         let Some(options) = &mut pool.redis else { continue };
         options.drain_time = edge.drain_time;
         network.of_pools.extend(options.addresses().into_iter().map(|address| (name.clone(), address)));
-        let is_in_route = routing.policies.values().any(|policy| policy.pool.as_ref() == Some(name));
+        let is_in_route = routing.policies().any(|policy| policy.pool.as_ref() == Some(name));
         let is_in_table = tables.values().any(|table| match &table.unlisted {
             Unlisted::Pool(pool) => pool == name,
             Unlisted::Hash(pools) => pools.contains(name),
@@ -284,7 +271,7 @@ pub(super) fn check_redis(
 /// servers keep their keys for a while, because they are often missing by mistake.
 pub(super) fn drop_removed_at_once(pools: &mut BTreeMap<String, PoolSettings>, routing: &RoutingOptions) {
     for (name, pool) in pools {
-        let mut routes = routing.routes.iter().filter(|route| reaches(routing, &route.name, name));
+        let mut routes = routing.routes.iter().filter(|route| route.policy.reaches(name));
         if pool.redis.is_none()
             && pool.backends.source.is_fixed()
             && routes.all(|route| route.key == KeySource::Unkeyed)

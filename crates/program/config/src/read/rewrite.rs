@@ -42,7 +42,7 @@ pub(super) fn check_guards(items: &[Field<'_>], options: &RoutingOptions) {
     for PassedGuard { route, guard, example } in options.passed_guards() {
         let guarded = &options.routes[guard];
         let has_unknown_paths = guarded.matching.path.as_ref().is_some_and(PathTemplate::has_pattern)
-            && options.policies.get(&guarded.name).is_some_and(|policy| policy.rewrite.is_some());
+            && guarded.policy.rewrite.is_some();
         let guard = format!("routes[{guard}], `{}`,", echo(&guarded.name));
         if has_unknown_paths && example.is_none() {
             items[route]

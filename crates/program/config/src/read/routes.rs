@@ -47,9 +47,9 @@ pub(super) fn routes<'t>(
     }
     for (index, item) in items.iter().enumerate() {
         if let Some(route) = &routes[index] {
-            check_against_earlier(item, route, &routes[..index], options);
+            check_against_earlier(item, route, &routes[..index]);
             key::check_body(item, route, options);
-            other_server::check_spread(item, route, options);
+            other_server::check_spread(item, route);
             super::timeouts::check_route(item, route, options, pools);
         }
     }
@@ -152,7 +152,6 @@ fn route(
     whole.rewrite = matching.as_ref().and_then(|it| rewrite::read(&section, it, edge.header_bytes_max));
     warn_of_missing_preflight(&section, &whole);
     other_server::read(root, &section, &mut whole, is_plain);
-    let policy = Some(whole).filter(|policy| *policy != RoutePolicy::default());
     let (key, part) = key?;
     if is_by_key && key.sticky_cookie().is_some() {
         tables::refuse_sticky_cookie(&section);
@@ -161,8 +160,7 @@ fn route(
         key_of_former_proxy::warn_of_missing_key(&section, ring, &key);
     }
     let matching = matching?;
-    options.policies.extend(policy.map(|policy| (name.clone(), policy)));
-    Some(RouteOptions { name, matching, key, part, reads })
+    Some(RouteOptions { name, matching, key, part, reads, policy: whole })
 }
 
 fn warn_of_missing_preflight(route: &Section<'_>, policy: &RoutePolicy) {
@@ -221,13 +219,10 @@ pub(super) fn check_reads(root: &Section<'_>, cluster: Option<&ClusterSettings>,
     if cluster.is_none_or(|cluster| cluster.ownership == Ownership::Claimed) {
         return;
     }
-    let claimed_only_setting = |route: &RouteOptions| {
-        let policy = routing.policies.get(&route.name);
-        match route.reads {
-            ReadConsistency::Confirmed => Some("reads: confirmed"),
-            ReadConsistency::AnyWithin(_) => Some("max_lag"),
-            _ => policy.and_then(|policy| policy.session_cookie.as_ref()).map(|_| "session_cookie"),
-        }
+    let claimed_only_setting = |route: &RouteOptions| match route.reads {
+        ReadConsistency::Confirmed => Some("reads: confirmed"),
+        ReadConsistency::AnyWithin(_) => Some("max_lag"),
+        _ => route.policy.session_cookie.as_ref().map(|_| "session_cookie"),
     };
     let Some((setting, route)) =
         routing.routes.iter().find_map(|route| Some((claimed_only_setting(route)?, route)))
@@ -282,14 +277,9 @@ fn route_name(
     }
 }
 
-fn check_against_earlier(
-    item: &Field<'_>,
-    route: &RouteOptions,
-    earlier: &[Option<RouteOptions>],
-    options: &RoutingOptions,
-) {
+fn check_against_earlier(item: &Field<'_>, route: &RouteOptions, earlier: &[Option<RouteOptions>]) {
     let conditions = |route: &RouteOptions| {
-        let mut all = options.policies.get(&route.name).map(|it| it.conditions.clone()).unwrap_or_default();
+        let mut all = route.policy.conditions.clone();
         all.methods.extend(route.matching.method.clone());
         all
     };
@@ -303,7 +293,7 @@ fn check_against_earlier(
             return;
         }
         if covers(&other.matching, &route.matching) && conditions(other).cover(&conditions(route)) {
-            let door = options.policies.get(&route.name).and_then(|policy| policy.front_door.as_ref());
+            let door = route.policy.front_door.as_ref();
             // A guard holds for a wider route, too. With the same `match`, only one of the two routes can be meant.
             let is_in_doubt = door.is_some_and(FrontDoor::has_guard)
                 && covers(&route.matching, &other.matching)

@@ -86,7 +86,7 @@ pub(super) fn check_route(
     routing: &RoutingOptions,
     pools: &BTreeMap<String, PoolSettings>,
 ) {
-    let Some(policy) = routing.policies.get(&route.name) else { return };
+    let policy = &route.policy;
     let Some(head) = policy.head_timeout else { return };
     let (name, total) = match policy.total_timeout {
         // With both in one place, no limit for the head only says that an attempt may use all of the time.

@@ -234,7 +234,7 @@ fn route_overrides_the_idle_timeout_of_responses() {
             options.edge.body_idle_timeout = edge;
             options.routing.upstream.body_idle_timeout = node;
             let policy = RoutePolicy { idle_timeout: route, ..RoutePolicy::default() };
-            options.routing.policies.insert("/kv/{key}".to_owned(), policy);
+            options.routing.routes[0].policy = policy;
             // The access log wraps the response's body and must not hide its size.
             let to = AccessLogOutput::File(dir.path().join("access.log"));
             options.routing.access_log = Some(AccessLogOptions { format: AccessLogFormat::Json, to });

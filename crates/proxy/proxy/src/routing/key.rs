@@ -407,7 +407,14 @@ mod tests {
     fn route(path: Option<&str>, key: KeySource, part: Option<KeyPart>) -> RouteOptions {
         let path = path.map(|p| p.parse().unwrap());
         let matching = RouteMatch { path, ..RouteMatch::default() };
-        RouteOptions { name: "r".into(), matching, key, part, reads: ReadConsistency::Primary }
+        RouteOptions {
+            name: "r".into(),
+            matching,
+            key,
+            part,
+            reads: ReadConsistency::Primary,
+            policy: Default::default(),
+        }
     }
 
     fn key_of(route: &RouteOptions, uri: &str, headers: &[(&str, &[u8])]) -> Result<Vec<u8>, Reason> {

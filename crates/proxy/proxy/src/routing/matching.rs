@@ -169,17 +169,16 @@ fn allows<T: PartialEq>(list: &[T], value: &T) -> bool {
 impl Conditions {
     /// The conditions in the routes' order. Empty if no route has a condition or a pattern.
     pub(crate) fn of_all(options: &RoutingOptions) -> Vec<Self> {
-        let door_of = |route: &RouteOptions| options.policies.get(&route.name)?.front_door.as_ref();
-        let has_cors = |route: &RouteOptions| door_of(route).is_some_and(|door| door.cors.is_some());
+        let has_cors =
+            |route: &RouteOptions| route.policy.front_door.as_ref().is_some_and(|door| door.cors.is_some());
         let last_with_cors = options.routes.iter().rposition(has_cors);
         let removed = options.removed_headers();
         let of_route = |(at, route): (usize, &RouteOptions)| {
             let (has_cors, refuses) =
-                (has_cors(route), door_of(route).is_some_and(FrontDoor::refuses_clients));
+                (has_cors(route), route.policy.front_door.as_ref().is_some_and(FrontDoor::refuses_clients));
             // The later request may belong to a later route, so a route in doubt must not spoil that route's preflight.
             let is_harmless = !refuses && last_with_cors <= Some(at);
-            let of_policy =
-                options.policies.get(&route.name).map(|it| it.conditions.clone()).unwrap_or_default();
+            let of_policy = route.policy.conditions.clone();
             let names = of_policy.headers.iter().map(|(name, _)| name);
             Self {
                 removed_headers: names.filter(|name| removed.contains(name)).cloned().collect(),

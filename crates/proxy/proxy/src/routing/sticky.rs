@@ -123,16 +123,16 @@ impl StickyCookie {
 impl RouteCookie {
     /// `None` if the route has no sticky cookie.
     pub(crate) fn of(options: &RoutingOptions, route: &RouteOptions) -> Option<Self> {
-        let pool_of =
-            |route: &RouteOptions| options.policies.get(&route.name).and_then(|it| it.pool.as_deref());
         let cookie = route.key.sticky_cookie()?;
         let replaces = |other: &RouteOptions| {
             let hosts = route.matching.host.as_ref().zip(other.matching.host.as_ref());
             let may_meet = cookie.domain.is_some() || hosts.is_none_or(|(a, b)| a.overlaps(b));
             let is_same = |it: &StickyCookie| it.name == cookie.name;
-            may_meet && pool_of(other) != pool_of(route) && other.key.sticky_cookie().is_some_and(is_same)
+            may_meet
+                && other.policy.pool.as_deref() != route.policy.pool.as_deref()
+                && other.key.sticky_cookie().is_some_and(is_same)
         };
-        let name_in_pool = name_in_pool(&cookie.name, pool_of(route));
+        let name_in_pool = name_in_pool(&cookie.name, route.policy.pool.as_deref());
         Some(Self { cookie: cookie.clone(), name_in_pool, is_shared: options.routes.iter().any(replaces) })
     }
 

@@ -477,7 +477,7 @@ pub(crate) fn needs_named_client(options: &RoutingOptions) -> bool {
             || options.headers.forwarded
             || options.headers.x_forwarded
             || options.routes.iter().any(is_needed_by_key)
-            || options.policies.values().any(is_needed_by_policy))
+            || options.policies().any(is_needed_by_policy))
 }
 
 /// The fields that these options make the router look at, besides those that every router looks at.
@@ -487,7 +487,7 @@ pub(crate) fn inspected_headers(options: &RoutingOptions) -> InspectedHeaders {
         names.extend(route.key.fields());
         names.extend(route.matching.host.as_ref().map(|_| header::HOST));
     }
-    for (name, _) in options.policies.values().flat_map(|policy| &policy.conditions.headers) {
+    for (name, _) in options.policies().flat_map(|policy| &policy.conditions.headers) {
         names.extend([
             name.clone(),
             header::ORIGIN,
@@ -501,7 +501,7 @@ pub(crate) fn inspected_headers(options: &RoutingOptions) -> InspectedHeaders {
         names.extend([header::HOST, header::FORWARDED]);
     }
     let has_session_cookie = |policy: &RoutePolicy| policy.session_cookie.is_some();
-    names.extend(options.policies.values().any(has_session_cookie).then_some(header::COOKIE));
+    names.extend(options.policies().any(has_session_cookie).then_some(header::COOKIE));
     if needs_named_client(options) {
         names.extend(client::FIELDS.into_iter().chain([client::X_FORWARDED_PROTO]));
         names.extend(options.headers.client_field.clone());

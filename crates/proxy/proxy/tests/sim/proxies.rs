@@ -308,8 +308,7 @@ fn routing_options(
     if setup.has_keys_in_bodies {
         route.key = KeySource::First(vec![KeySource::Json("/key".parse().unwrap()), route.key]);
     }
-    options.routes.push(route);
-    options.policies.insert(ROUTE.to_owned(), policy);
+    options.routes.push(RouteOptions { policy, ..route });
     for (name, feed) in pools {
         let pool = PoolOptions::new(PoolSource::new(feed.subscribe()), &options);
         options.pools.insert(name.to_owned(), pool);

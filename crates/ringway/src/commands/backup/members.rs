@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use anyhow::anyhow;
-use ringway_admin::api::{MapView, MembersView, PartitionsView};
+use ringway_admin::api::{MapView, MemberRole, MembersView, PartitionsView};
 use ringway_admin::client::{AdminClient, member_url};
 use ringway_kv::dump_format::DumpCluster;
 use ringway_topology::Ownership;
@@ -30,15 +30,15 @@ impl ClusterMembers {
     /// *Errors*: the member does not respond, or belongs to no storage cluster.
     pub(super) async fn discover(url: &str) -> Result<Self, Failure> {
         let (_, members, map) = ask(url).await?;
-        let has_nodes = members.members.iter().any(|member| member.kind == "node") || !map.nodes.is_empty();
+        let has_nodes =
+            members.members.iter().any(|member| member.kind == MemberRole::Node) || !map.nodes.is_empty();
         if members.backends.is_some() || !has_nodes {
             return Err(Failure::refused(format!(
                 "{url} knows no storage node\n  next: name a proxy or a node of a storage cluster with --admin; \
                  `ringway status` shows whether that cluster runs"
             )));
         }
-        let ownership =
-            if map.cluster.ownership == "claimed" { Ownership::Claimed } else { Ownership::Derived };
+        let ownership = Ownership::from(map.cluster.ownership);
         let cluster = cluster_of(map);
         if ownership == Ownership::Claimed && cluster.id.is_none() {
             return Err(Failure::refused(format!(
@@ -90,7 +90,7 @@ impl ClusterMembers {
     /// Stores the addresses of the nodes. The member at `url` keeps that address, because its announced address may be
     /// unreachable from here.
     fn learn(&mut self, url: &str, members: &MembersView) {
-        for member in members.members.iter().filter(|member| member.kind == "node") {
+        for member in members.members.iter().filter(|member| member.kind == MemberRole::Node) {
             let announced = member.admin.as_ref().map(member_url);
             let url = if member.id == members.asked { Some(url.to_owned()) } else { announced };
             let Some(url) = url else { continue };

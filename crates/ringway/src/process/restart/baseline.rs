@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::bail;
+use ringway_admin::api::SourceKind;
 use ringway_admin::{PoolSet as _, TableSet as _};
 use ringway_control::{ClusterView, Readiness};
 use ringway_proxy::{KeySource, RoutingOptions};
@@ -83,8 +84,7 @@ impl Baseline {
         self.lists.retain(|part, _| {
             let Some(pool) = part.strip_prefix("pools.") else { return true };
             let routes = routing.routes.iter();
-            let of_pool =
-                routes.filter(|route| routing.policies.get(&route.name).is_some_and(|it| it.reaches(pool)));
+            let of_pool = routes.filter(|route| route.policy.reaches(pool));
             // A Redis pool has no route.
             of_pool.map(|route| route.key != KeySource::Unkeyed).max() != Some(false)
         });
@@ -178,7 +178,8 @@ impl List {
     /// An owner of keys that `new` lacks, for whatever cause but the configuration file.
     fn first_owner_lost_in(&self, new: &Self) -> Option<&String> {
         let is_removed = |name| {
-            new.source != self.source || (new.source.ends_with(".list") && !new.unresolved.contains(name))
+            new.source != self.source
+                || (SourceKind::of(&new.source) == SourceKind::List && !new.unresolved.contains(name))
         };
         self.owners().into_iter().find(|name| !new.backends.contains_key(*name) && !is_removed(*name))
     }

@@ -135,7 +135,7 @@ fn options(kind: PoolKind, is_sticky: bool, source: &PoolSource) -> RoutingOptio
     if kind == PoolKind::Backends {
         options.pools.insert(POOL.to_owned(), PoolOptions::new(source.clone(), &options));
         let policy = RoutePolicy { pool: Some(POOL.to_owned()), ..RoutePolicy::default() };
-        options.policies.insert(ROUTE.to_owned(), policy);
+        options.routes[0].policy = policy;
     }
     options
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringway_proxy::{PoolByKey, RoutingOptions, Unlisted};
+use ringway_proxy::{PoolByKey, RouteOptions, RoutingOptions, Unlisted};
 
 use super::{POOLS_MAX, TABLE_LINES, TABLES_MAX};
 use crate::problem::echo;
@@ -23,11 +23,7 @@ pub(in crate::read) fn check(
         Unlisted::Table(other) => Some(other.as_str()),
         _ => None,
     };
-    let table_of = |route: &str| match &routing.policies.get(route)?.pool_by_key {
-        Some(PoolByKey::Table(name)) => Some(name.as_str()),
-        _ => None,
-    };
-    let of_routes = routing.policies.keys().filter_map(|route| table_of(route));
+    let of_routes = routing.routes.iter().filter_map(table_of);
     let used: Vec<&str> = of_routes.chain(tables.keys().filter_map(|name| next(name))).collect();
     let pools = root.field("pools").filter(Field::is_mapping);
     let pools = pools.map(|pools| pools.entries(POOLS_MAX, "")).unwrap_or_default();
@@ -58,8 +54,7 @@ pub(in crate::read) fn check(
             let reaches_table = |first: &str| {
                 std::iter::successors(Some(first), |name| next(name)).take(tables.len()).any(|it| it == name)
             };
-            let routes =
-                routing.routes.iter().filter(|route| table_of(&route.name).is_some_and(reaches_table));
+            let routes = routing.routes.iter().filter(|route| table_of(route).is_some_and(reaches_table));
             let keys = routes.map(|route| RouteKeys { source: &route.key, is_part: route.part.is_some() });
             check_file(&entry.value, &tables[name].of_file(path), &pools, &keys.collect::<Vec<_>>());
         }
@@ -71,6 +66,14 @@ pub(in crate::read) fn check(
                 .because("the table is read, and decides about no request")
                 .remedy(format!("write `table: {name}` into a route, or take the table out"));
         }
+    }
+}
+
+/// The table that a route names.
+fn table_of(route: &RouteOptions) -> Option<&str> {
+    match &route.policy.pool_by_key {
+        Some(PoolByKey::Table(name)) => Some(name),
+        _ => None,
     }
 }
 

@@ -31,8 +31,6 @@ pub(crate) struct AccessControl {
     /// [`matching::route_index`].
     pub(crate) route_index: Option<MatchIndex>,
     pub(crate) rules: Rules,
-    /// The policy of each route, in the routes' order.
-    pub(super) policies: Vec<RoutePolicy>,
     /// [`front_doors`].
     doors: Vec<Option<Arc<FrontDoor>>>,
     pub(super) rewrite_guards: RewriteGuards,
@@ -92,7 +90,11 @@ impl Refusal {
 
 impl AccessControl {
     pub(crate) fn new(options: Arc<RoutingOptions>) -> Self {
-        let policies = options.policies_in_order();
+        let has_routes_with_values = options.policies().any(|policy| {
+            let mut changes = policy.front_door.iter().flat_map(|door| &door.request);
+            (policy.has_pool() || options.headers.plain_backends) && changes.any(HeaderChange::writes)
+        });
+        let has_routes_by_query = options.policies().any(|policy| !policy.conditions.query.is_empty());
         let mut headers_of_rules: Vec<_> =
             options.access_rules.iter().flat_map(AccessRule::header_names).cloned().collect();
         headers_of_rules.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
@@ -101,17 +103,13 @@ impl AccessControl {
         Self {
             conditions: Conditions::of_all(&options),
             route_index: matching::route_index(&options.routes),
-            rules: Rules::new(&options, &policies, &doors),
+            rules: Rules::new(&options, &doors),
             doors,
-            rewrite_guards: RewriteGuards::new(&options.routes, &policies),
+            rewrite_guards: RewriteGuards::new(&options.routes),
             removed_headers: options.removed_headers(),
             headers_of_rules,
-            has_routes_by_query: policies.iter().any(|policy| !policy.conditions.query.is_empty()),
-            has_routes_with_values: policies.iter().any(|policy| {
-                let mut changes = policy.front_door.iter().flat_map(|door| &door.request);
-                (policy.has_pool() || options.headers.plain_backends) && changes.any(HeaderChange::writes)
-            }),
-            policies,
+            has_routes_by_query,
+            has_routes_with_values,
             options,
         }
     }
@@ -138,12 +136,16 @@ impl AccessControl {
         if !self.has_doors() {
             return None;
         }
-        self.doors.get(route.unwrap_or(self.policies.len()))?.as_deref()
+        self.doors.get(route.unwrap_or(self.options.routes.len()))?.as_deref()
+    }
+
+    pub(super) fn policy(&self, route: usize) -> &RoutePolicy {
+        &self.options.routes[route].policy
     }
 
     /// Whether the proxy answers all requests of a route itself.
     pub(crate) fn has_answer(&self, route: usize) -> bool {
-        self.policies[route].has_answer()
+        self.policy(route).has_answer()
     }
 
     /// The route of a request that a backend may get. The guards of routes do not hold for any other request.
@@ -166,28 +168,28 @@ impl AccessControl {
 
     /// Whether a route responds with 404 to all requests that are left, as the proxy would without it.
     pub(super) fn stands_for_no_route(&self, route: usize) -> bool {
-        stands_for_no_route(&self.options.routes[route], &self.policies[route])
+        stands_for_no_route(&self.options.routes[route])
     }
 
     /// Whether a route leads to ordinary servers, and not to storage nodes.
     pub(super) fn has_plain_servers(&self, route: usize) -> bool {
-        self.policies[route].has_pool() || self.options.headers.plain_backends
+        self.policy(route).has_pool() || self.options.headers.plain_backends
     }
 
     /// Whether two routes lead to the same servers.
     pub(super) fn have_same_pool(&self, one: usize, other: usize) -> bool {
-        let [one, other] = [one, other].map(|route| &self.policies[route]);
+        let [one, other] = [one, other].map(|route| self.policy(route));
         one.pool == other.pool && one.pool_by_key == other.pool_by_key
     }
 
     /// [`fit::is_certain`] for a request that has taken this route.
     pub(super) fn is_certain(&self, route: usize, head: RoutingHead<'_>) -> bool {
-        fit::is_certain(&self.policies[route].conditions, head, &self.removed_headers)
+        fit::is_certain(&self.policy(route).conditions, head, &self.removed_headers)
     }
 
     /// The client's path, and the one for which its route's rewrite has the same result without merging slashes.
     pub(super) fn client_paths<'p>(&self, route: usize, sent: &'p str) -> Vec<Cow<'p, str>> {
-        let merged = self.policies[route].rewrite.as_ref().and_then(|it| it.without_merged_slashes(sent));
+        let merged = self.policy(route).rewrite.as_ref().and_then(|it| it.without_merged_slashes(sent));
         std::iter::once(sent.into()).chain(merged.map(Cow::Owned)).collect()
     }
 
@@ -195,7 +197,7 @@ impl AccessControl {
     ///
     /// *Errors*: the path cannot be rewritten, or guards could not tell which path it becomes.
     pub(crate) fn rewritten(&self, route: usize, sent: &Uri) -> Result<Option<Uri>, Reason> {
-        let Some(rewrite) = &self.policies[route].rewrite else { return Ok(None) };
+        let Some(rewrite) = &self.policy(route).rewrite else { return Ok(None) };
         if rewrite.misleads_guards(sent.path()) && self.may_guard_a_part_of(route) {
             return Err(Reason::RewriteRefused);
         }
@@ -207,12 +209,12 @@ impl AccessControl {
     fn may_guard_a_part_of(&self, own: usize) -> bool {
         let guards_paths = |other: usize| {
             let route = &self.options.routes[other];
-            other != own && route.matching.path.is_some() && has_own_guards(route, &self.policies[other])
+            other != own && route.matching.path.is_some() && has_own_guards(route)
         };
         let mut of_rules = self.options.access_rules.iter().flat_map(AccessRule::all_matches);
         of_rules.any(|it| it.matching.path.is_some())
-            || is_exempt(&self.policies[own])
-            || (0..self.policies.len()).any(guards_paths)
+            || is_exempt(self.policy(own))
+            || (0..self.options.routes.len()).any(guards_paths)
     }
 }
 
@@ -223,14 +225,10 @@ impl RoutingOptions {
         let changes = self.front_door.iter().flat_map(|door| &door.request);
         changes.filter(|it| matches!(it, HeaderChange::Remove(_))).map(|it| it.name().clone()).collect()
     }
-
-    /// The policy of each route, in the routes' order.
-    pub(crate) fn policies_in_order(&self) -> Vec<RoutePolicy> {
-        self.routes.iter().map(|route| self.policies.get(&route.name).cloned().unwrap_or_default()).collect()
-    }
 }
 
-fn stands_for_no_route(route: &RouteOptions, policy: &RoutePolicy) -> bool {
+fn stands_for_no_route(route: &RouteOptions) -> bool {
+    let policy = &route.policy;
     let answer = policy.front_door.as_ref().and_then(|door| door.answer.as_ref());
     let RouteMatch { path, host, method } = &route.matching;
     answer.is_some_and(|answer| answer.status == StatusCode::NOT_FOUND)
@@ -250,7 +248,7 @@ pub(crate) fn front_doors(options: &RoutingOptions) -> Vec<Option<FrontDoor>> {
     let no_door = FrontDoor::default();
     let mut doors = Vec::new();
     for route in &options.routes {
-        doors.push(match options.policies.get(&route.name).and_then(|policy| policy.front_door.as_ref()) {
+        doors.push(match route.policy.front_door.as_ref() {
             Some(own) => Some(own.behind(of_all.as_ref().unwrap_or(&no_door))),
             None => of_all.clone(),
         });

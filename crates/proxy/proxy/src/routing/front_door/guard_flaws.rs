@@ -41,9 +41,7 @@ impl RoutingOptions {
     /// The first flaw of each kind for each route.
     #[must_use]
     pub fn guard_flaws(&self) -> Vec<GuardFlaw> {
-        let policies = self.policies_in_order();
-        let compared = |(route, policy)| ComparedRoute::new(route, policy);
-        let routes = Vec::from_iter(self.routes.iter().zip(&policies).map(compared));
+        let routes = Vec::from_iter(self.routes.iter().map(ComparedRoute::new));
         let mut flaws: Vec<GuardFlaw> = Vec::new();
         let mut is_reached = vec![false; routes.len()];
         for (guard, own) in routes.iter().enumerate().filter(|(_, it)| it.has_guard()) {
@@ -82,12 +80,13 @@ impl RoutingOptions {
 }
 
 impl<'r> ComparedRoute<'r> {
-    fn new(route: &'r RouteOptions, policy: &'r RoutePolicy) -> Self {
+    fn new(route: &'r RouteOptions) -> Self {
+        let policy = &route.policy;
         Self { route, policy, requests: MatchSet::new(&route.matching, &policy.conditions) }
     }
 
     fn has_guard(&self) -> bool {
-        has_own_guards(self.route, self.policy)
+        has_own_guards(self.route)
             && !self.policy.front_door.as_ref().is_some_and(FrontDoor::has_page_or_redirect)
     }
 

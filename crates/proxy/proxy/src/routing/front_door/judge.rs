@@ -17,6 +17,7 @@ use super::fit::{Fit, RequestMatch, decoded_host, upper_case_method};
 use super::paths::{self, ReadPath};
 use super::rules::{Exceptions, Rule, RuleList};
 use crate::options::{RouteMatch, RouteOptions};
+use crate::policy::RoutePolicy;
 use crate::routing::head;
 use crate::routing::head::RoutingHead;
 use crate::routing::key::{self, KeySearch};
@@ -128,7 +129,7 @@ impl<'a> Trial<'a, '_> {
     fn apply_behind_rewrite(&mut self, own: usize, target: &str) -> Result<(), Reason> {
         let access = self.access;
         let at_backend = OnceCell::new();
-        for guard in access.rewrite_guards.behind(own, &access.policies) {
+        for guard in access.rewrite_guards.behind(own, &access.options.routes) {
             let Some(rule) = access.rule_of_route(guard.route()) else { continue };
             let readings = at_backend.get_or_init(|| paths::readings(target));
             for path in readings.iter().flat_map(|read| guard.client_paths(&read.path)) {
@@ -326,7 +327,16 @@ impl<'a> Trial<'a, '_> {
             return Ok(applied);
         }
         let matching = RouteMatch { path: rule.requests.matching.path.clone(), ..RouteMatch::default() };
-        let keyed = [RouteOptions { matching, ..self.access.options.routes[route].clone() }];
+        let RouteOptions { key, part, reads, .. } = &self.access.options.routes[route];
+        let policy = RoutePolicy::default();
+        let keyed = [RouteOptions {
+            name: String::new(),
+            matching,
+            key: key.clone(),
+            part: part.clone(),
+            reads: *reads,
+            policy,
+        }];
         let uri = &paths::with_path(head.uri, &applied.path)?;
         match key::search(Routes::without_conditions(&keyed), RoutingHead { uri, ..head }, sender) {
             Ok(KeySearch::Found(found)) => applied.key = found.hashed().to_vec(),

@@ -57,5 +57,5 @@ fn is_closed(
     let has_left = !is_within || (method == head.method && route.is_some_and(|route| route < own));
     let is_open = route.is_some_and(|route| access.has_answer(route) || access.have_same_pool(own, route));
     let has_other_key = key != applicant.key.unwrap_or_default();
-    Ok((has_left && !is_open) || (access.policies[own].pool_by_key.is_some() && has_other_key))
+    Ok((has_left && !is_open) || (access.policy(own).pool_by_key.is_some() && has_other_key))
 }

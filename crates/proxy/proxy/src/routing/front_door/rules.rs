@@ -105,36 +105,34 @@ pub(super) enum Exceptions {
 
 impl Rules {
     /// `doors`: the whole front door of each route, if there are doors.
-    pub(super) fn new(
-        options: &RoutingOptions,
-        policies: &[RoutePolicy],
-        doors: &[Option<Arc<FrontDoor>>],
-    ) -> Self {
-        let routes = || options.routes.iter().zip(policies);
-        let sets = Vec::from_iter(routes().map(|(route, it)| MatchSet::new(&route.matching, &it.conditions)));
-        let has_unequal_routes = routes().any(|(route, it)| has_own_guards(route, it) || is_exempt(it));
+    pub(super) fn new(options: &RoutingOptions, doors: &[Option<Arc<FrontDoor>>]) -> Self {
+        let routes = &options.routes;
+        let sets = Vec::from_iter(
+            routes.iter().map(|route| MatchSet::new(&route.matching, &route.policy.conditions)),
+        );
+        let has_unequal_routes = routes.iter().any(|route| has_own_guards(route) || is_exempt(&route.policy));
         let of_all = options.front_door.as_ref();
         let shares_differ = of_all.is_some_and(FrontDoor::counts_by_key)
             || (has_unequal_routes
                 && (of_all.is_some_and(FrontDoor::has_guard) || options.https_port.is_some()));
         let mut of_guards = Vec::new();
         let mut of_routing = Vec::new();
-        for (position, (route, policy)) in routes().enumerate() {
-            let is_page = policy.front_door.as_ref().is_some_and(FrontDoor::has_page_or_redirect);
-            if has_own_guards(route, policy) && !is_page {
-                of_guards.push(Rule::of_guard(route, policy, &sets[..=position]));
+        for (position, route) in routes.iter().enumerate() {
+            let is_page = route.policy.front_door.as_ref().is_some_and(FrontDoor::has_page_or_redirect);
+            if has_own_guards(route) && !is_page {
+                of_guards.push(Rule::of_guard(route, &sets[..=position]));
             }
             if (is_page || shares_differ)
                 && let Some(Some(door)) = doors.get(position)
             {
-                of_routing.push(Rule::of_routing(position, request_match(route, policy), Arc::clone(door)));
+                of_routing.push(Rule::of_routing(position, request_match(route), Arc::clone(door)));
             }
         }
         Self {
             of_file: RuleList::new(options.access_rules.iter().enumerate().map(Rule::of_file).collect()),
             of_guards: RuleList::new(of_guards),
             of_routing: RuleList::new(of_routing),
-            route_matches: routes().map(|(route, policy)| as_exception(route, policy)).collect(),
+            route_matches: routes.iter().map(as_exception).collect(),
         }
     }
 
@@ -205,14 +203,14 @@ impl Rule {
     }
 
     /// `sets`: the requests of the earlier routes, and then those of this one.
-    fn of_guard(route: &RouteOptions, policy: &RoutePolicy, sets: &[MatchSet<'_>]) -> Self {
+    fn of_guard(route: &RouteOptions, sets: &[MatchSet<'_>]) -> Self {
         let (own, earlier) = sets.split_last().expect("the route has a set");
-        let mut requests = request_match(route, policy);
+        let mut requests = request_match(route);
         requests.matching.path = requests.matching.path.map(PathTemplate::for_guard);
         let guarded = MatchSet::of_guard(&requests.matching, &requests.conditions);
         let is_inside = |at: &usize| guarded.is_opened_by(&earlier[*at], own);
         let exceptions = Exceptions::Routes((0..earlier.len()).filter(is_inside).collect());
-        let door = FrontDoor { allows_plain: true, ..policy.front_door.clone().unwrap_or_default() };
+        let door = FrontDoor { allows_plain: true, ..route.policy.front_door.clone().unwrap_or_default() };
         Self {
             source: RuleSource::Route(earlier.len()),
             requests,
@@ -253,8 +251,8 @@ impl Exceptions {
     }
 }
 
-pub(super) fn has_own_guards(route: &RouteOptions, policy: &RoutePolicy) -> bool {
-    route.key.demands_certificate() || policy.front_door.as_ref().is_some_and(FrontDoor::has_guard)
+pub(super) fn has_own_guards(route: &RouteOptions) -> bool {
+    route.key.demands_certificate() || route.policy.front_door.as_ref().is_some_and(FrontDoor::has_guard)
 }
 
 /// Whether a route is free of something that holds for the other routes.
@@ -262,13 +260,13 @@ pub(super) fn is_exempt(policy: &RoutePolicy) -> bool {
     policy.front_door.as_ref().is_some_and(|door| door.allows_plain || !door.exemptions.is_empty())
 }
 
-fn request_match(route: &RouteOptions, policy: &RoutePolicy) -> RequestMatch {
-    RequestMatch { matching: route.matching.clone(), conditions: policy.conditions.clone() }
+fn request_match(route: &RouteOptions) -> RequestMatch {
+    RequestMatch { matching: route.matching.clone(), conditions: route.policy.conditions.clone() }
 }
 
 /// Servers run the handler of `GET` for `HEAD`. So a list of methods frees `HEAD` only together with `GET`.
-fn as_exception(route: &RouteOptions, policy: &RoutePolicy) -> RequestMatch {
-    let mut freed = request_match(route, policy);
+fn as_exception(route: &RouteOptions) -> RequestMatch {
+    let mut freed = request_match(route);
     let methods = &mut freed.conditions.methods;
     if !methods.contains(&Method::GET) && methods.iter().any(|method| method != Method::HEAD) {
         methods.retain(|method| method != Method::HEAD);

@@ -445,7 +445,7 @@ impl Visit {
         if !is_preflight(head) || access.is_certain(own, head) {
             return;
         }
-        let changes = access.policies[own].front_door.iter().flat_map(|door| &door.request);
+        let changes = access.policy(own).front_door.iter().flat_map(|door| &door.request);
         for name in
             changes.filter(|it| it.writes_fixed_text() && it.name() != header::HOST).map(HeaderChange::name)
         {

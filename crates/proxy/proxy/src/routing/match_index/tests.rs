@@ -309,8 +309,7 @@ fn random_options(rng: &mut Rng, patterns: &[PathTemplate]) -> RoutingOptions {
             policy.rewrite = Some(PathRewrite::new("/{rest}", Some(&path), 1 << 16).unwrap());
             route.matching.path = Some(path);
         }
-        options.policies.insert(route.name.clone(), policy);
-        options.routes.push(route);
+        options.routes.push(RouteOptions { policy, ..route });
     }
     // Many rules with one demand leave some clients without an objection for long.
     let certificate_share = pick(rng, &[2, 30]);

@@ -70,39 +70,36 @@ struct Link {
 #[derive(Clone, Copy)]
 pub(crate) struct GuardBehind<'a> {
     guarded: &'a GuardedRoute,
-    policies: &'a [RoutePolicy],
+    routes: &'a [RouteOptions],
     /// The position of the route with the rewrite.
     own: usize,
     is_alias: bool,
     is_apart: bool,
 }
 
-type Route<'o> = (&'o RouteOptions, &'o RoutePolicy);
-
 impl RewriteGuards {
-    pub(crate) fn new(routes: &[RouteOptions], policies: &[RoutePolicy]) -> Self {
+    pub(crate) fn new(routes: &[RouteOptions]) -> Self {
         let mut this = Self { guarded: Vec::new(), links: vec![Vec::new(); routes.len()] };
-        if policies.iter().all(|policy| policy.rewrite.is_none()) {
+        if routes.iter().all(|route| route.policy.rewrite.is_none()) {
             return this;
         }
-        let routes: Vec<Route<'_>> = routes.iter().zip(policies).collect();
-        this.guarded = (0..routes.len()).filter_map(|at| GuardedRoute::of(&routes, at)).collect();
+        this.guarded = (0..routes.len()).filter_map(|at| GuardedRoute::of(routes, at)).collect();
         // For some results of a rewrite, which guarded routes take all of them. Many rewrites have the same results.
         let mut takers: BTreeMap<Vec<String>, Vec<Option<bool>>> = BTreeMap::new();
         for (own, route) in routes.iter().enumerate() {
-            let Some(rewrite) = &route.1.rewrite else { continue };
+            let Some(rewrite) = &route.policy.rewrite else { continue };
             let results = rewrite.some_results();
             let takers = takers.entry(results.clone()).or_insert_with(|| vec![None; this.guarded.len()]);
             let traits = RewriteTraits::of(rewrite);
             for (at, guarded) in this.guarded.iter().enumerate() {
-                if guarded.route == own || !guarded.may_hold_for(&traits, *route, &routes) {
+                if guarded.route == own || !guarded.may_hold_for(&traits, route, routes) {
                     continue;
                 }
                 let is_apart = differ(&traits.fixed_segments, &guarded.fixed_segments);
                 let is_alias = !is_apart
-                    && covers(routes[guarded.route], *route)
+                    && covers(&routes[guarded.route], route)
                     && *takers[at].get_or_insert_with(|| results.iter().all(|it| guarded.leads_to(it)));
-                if (GuardBehind { guarded, policies, own, is_alias, is_apart }).has_guard() {
+                if (GuardBehind { guarded, routes, own, is_alias, is_apart }).has_guard() {
                     this.links[own].push(Link { guarded: at, is_alias, is_apart });
                 }
             }
@@ -114,11 +111,11 @@ impl RewriteGuards {
     pub(crate) fn behind<'a>(
         &'a self,
         own: usize,
-        policies: &'a [RoutePolicy],
+        routes: &'a [RouteOptions],
     ) -> impl Iterator<Item = GuardBehind<'a>> {
         self.links[own].iter().map(move |link| GuardBehind {
             guarded: &self.guarded[link.guarded],
-            policies,
+            routes,
             own,
             is_alias: link.is_alias,
             is_apart: link.is_apart,
@@ -130,20 +127,19 @@ impl RoutingOptions {
     /// The rewrites that lead to a path which is refused to some clients, although no earlier route takes these requests.
     #[must_use]
     pub fn passed_guards(&self) -> Vec<PassedGuard> {
-        let policies = self.policies_in_order();
-        let routes: Vec<Route<'_>> = self.routes.iter().zip(&policies).collect();
-        let guards = RewriteGuards::new(&self.routes, &policies);
+        let routes = &self.routes;
+        let guards = RewriteGuards::new(routes);
         let aims = LazyCell::new(|| {
             guards
                 .guarded
                 .iter()
-                .map(|it| (it.route, it.paths_at_backend(&routes)))
+                .map(|it| (it.route, it.paths_at_backend(routes)))
                 .collect::<BTreeMap<_, _>>()
         });
         let of_route = |own: usize| {
             let mut undecided = None;
-            for guard in guards.behind(own, &policies).filter(GuardBehind::refuses_clients) {
-                match guard.passed(&routes, &aims[&guard.route()]) {
+            for guard in guards.behind(own, routes).filter(GuardBehind::refuses_clients) {
+                match guard.passed(routes, &aims[&guard.route()]) {
                     Some(passed) if passed.example.is_some() => return Some(passed),
                     passed => undecided = undecided.or(passed),
                 }
@@ -167,11 +163,11 @@ impl<'a> GuardBehind<'a> {
 
     /// Whether an earlier route can open some of the guarded paths at the same backends.
     pub(crate) fn may_be_exception(&self, route: usize) -> bool {
-        let earlier = &self.policies[route];
+        let earlier = &self.routes[route].policy;
         // The paths of a route with a rewrite are no paths of a backend.
         (earlier.rewrite.is_none() || self.guarded.rewrite.is_some())
             && !earlier.has_answer()
-            && may_share_pool(&self.policies[self.own], earlier)
+            && may_share_pool(&self.routes[self.own].policy, earlier)
     }
 
     /// The guards that hold, except the demand for a certificate.
@@ -207,7 +203,7 @@ impl<'a> GuardBehind<'a> {
 
     /// Whether the route with the rewrite has a front door with this property.
     fn has_own(&self, is_wanted: impl FnOnce(&FrontDoor) -> bool) -> bool {
-        self.policies[self.own].front_door.as_ref().is_some_and(is_wanted)
+        self.routes[self.own].policy.front_door.as_ref().is_some_and(is_wanted)
     }
 
     /// Whether an alias says by its own `allow` which clients pass.
@@ -255,15 +251,15 @@ impl<'a> GuardBehind<'a> {
     }
 
     /// Looks for a client's path that the rewrite turns into a guarded one. `aims` are such paths of the backend.
-    fn passed(&self, routes: &[Route<'_>], aims: &[String]) -> Option<PassedGuard> {
+    fn passed(&self, routes: &[RouteOptions], aims: &[String]) -> Option<PassedGuard> {
         let Self { guarded, own: route, .. } = *self;
         let guard = guarded.route;
-        let own = routes[route];
-        if self.is_apart || !may_meet(own, routes[guard]) {
+        let own = &routes[route];
+        if self.is_apart || !may_meet(own, &routes[guard]) {
             return None;
         }
-        let rewrite = own.1.rewrite.as_ref()?;
-        let is_taken = |at: usize, path: &str| takes(routes[at].0, path) && may_meet(own, routes[at]);
+        let rewrite = own.policy.rewrite.as_ref()?;
+        let is_taken = |at: usize, path: &str| takes(&routes[at], path) && may_meet(own, &routes[at]);
         let passes = |sent: String| {
             let result = rewrite.of_text(&sent).ok()?;
             let is_freed = |path: &str| (0..guard).any(|at| self.may_be_exception(at) && is_taken(at, path));
@@ -305,14 +301,15 @@ impl<'r> RewriteTraits<'r> {
 
 impl GuardedRoute {
     /// `None` if the route at this position protects no backend.
-    fn of(routes: &[Route<'_>], route: usize) -> Option<Self> {
-        let own @ (options, policy) = routes[route];
+    fn of(routes: &[RouteOptions], route: usize) -> Option<Self> {
+        let own = &routes[route];
+        let policy = &own.policy;
         let door = policy.front_door.clone().unwrap_or_default();
-        let demands_certificate = options.key.demands_certificate();
+        let demands_certificate = own.key.demands_certificate();
         if !door.has_guard() && !demands_certificate {
             return None;
         }
-        let path = options.matching.path.clone();
+        let path = own.matching.path.clone();
         let mut this = Self {
             route,
             door,
@@ -334,20 +331,25 @@ impl GuardedRoute {
         // An error protects the next route for its paths, unless that leaves some requests to further routes.
         let paths = &this.examples;
         let is_next = |at: &usize| {
-            let next = routes[*at];
-            !next.1.has_answer() && paths.iter().any(|path| takes(next.0, path)) && may_meet(own, next)
+            let next = &routes[*at];
+            !next.policy.has_answer() && paths.iter().any(|path| takes(next, path)) && may_meet(own, next)
         };
         let takes_all =
-            |at: &usize| covers(routes[*at], own) && paths.iter().all(|path| takes(routes[*at].0, path));
+            |at: &usize| covers(&routes[*at], own) && paths.iter().all(|path| takes(&routes[*at], path));
         this.protected_route = (route..routes.len()).find(is_next).filter(takes_all);
-        let next_rewrite = this.protected_route.and_then(|next| routes[next].1.rewrite.as_ref());
+        let next_rewrite = this.protected_route.and_then(|next| routes[next].policy.rewrite.as_ref());
         this.rewrite = next_rewrite.filter(|it| this.is_inside(it, paths)).cloned();
         this.fixed_segments = this.rewrite.as_ref().map(PathRewrite::fixed_segments).unwrap_or_default();
         (!this.leads_to_all_paths()).then_some(this)
     }
 
     /// `false` if the guards hold for no request of a route with this rewrite.
-    fn may_hold_for(&self, traits: &RewriteTraits<'_>, route: Route<'_>, routes: &[Route<'_>]) -> bool {
+    fn may_hold_for(
+        &self,
+        traits: &RewriteTraits<'_>,
+        route: &RouteOptions,
+        routes: &[RouteOptions],
+    ) -> bool {
         let rewrite = traits.rewrite;
         let is_for_one_tenant = || {
             self.rewrite.is_some()
@@ -355,8 +357,8 @@ impl GuardedRoute {
                 && self.examples.iter().all(|it| rewrite.from.matches(it))
         };
         self.may_take_result_of(traits)
-            && self.protected_route.is_none_or(|at| may_share_pool(route.1, routes[at].1))
-            && may_share_host(route.0, routes[self.route].0)
+            && self.protected_route.is_none_or(|at| may_share_pool(&route.policy, &routes[at].policy))
+            && may_share_host(route, &routes[self.route])
             && !(self.takes_all_paths && rewrite.has_fixed_prefix())
             && !is_for_one_tenant()
     }
@@ -381,8 +383,8 @@ impl GuardedRoute {
     }
 
     /// The examples as the backend gets them, without those that are paths of another rewrite's clients.
-    fn paths_at_backend(&self, routes: &[Route<'_>]) -> Vec<String> {
-        let later_rewrites = || routes[self.route..].iter().flat_map(|(_, policy)| &policy.rewrite);
+    fn paths_at_backend(&self, routes: &[RouteOptions]) -> Vec<String> {
+        let later_rewrites = || routes[self.route..].iter().flat_map(|route| &route.policy.rewrite);
         let at_backend = |path: &String| match &self.rewrite {
             Some(rewrite) => rewrite.of_text(path).ok(),
             None if later_rewrites().any(|it| self.is_inside(it, std::slice::from_ref(path))) => None,
@@ -501,21 +503,21 @@ fn may_share_host(own: &RouteOptions, other: &RouteOptions) -> bool {
 }
 
 /// Whether `wide` takes every request of `narrow`, apart from its path.
-fn covers((wide, wide_policy): Route<'_>, (narrow, policy): Route<'_>) -> bool {
+fn covers(wide: &RouteOptions, narrow: &RouteOptions) -> bool {
     [&None, &narrow.matching.host].contains(&&wide.matching.host)
         && [&None, &narrow.matching.method].contains(&&wide.matching.method)
-        && wide_policy.conditions.cover(&policy.conditions)
+        && wide.policy.conditions.cover(&narrow.policy.conditions)
 }
 
 /// Whether `other` can take a request of `own`, apart from its path. A header is no guard.
-fn may_meet(own: Route<'_>, other: Route<'_>) -> bool {
+fn may_meet(own: &RouteOptions, other: &RouteOptions) -> bool {
     fn overlap<T: PartialEq>(one: &[T], other: &[T]) -> bool {
         one.is_empty() || other.is_empty() || one.iter().any(|it| other.contains(it))
     }
     let methods =
-        |(route, policy): Route<'_>| [route.matching.method.as_slice(), &policy.conditions.methods].concat();
-    may_share_host(own.0, other.0)
+        |route: &RouteOptions| [route.matching.method.as_slice(), &route.policy.conditions.methods].concat();
+    may_share_host(own, other)
         && overlap(&methods(own), &methods(other))
-        && overlap(&own.1.conditions.ports, &other.1.conditions.ports)
-        && other.1.conditions.headers.iter().all(|it| own.1.conditions.headers.contains(it))
+        && overlap(&own.policy.conditions.ports, &other.policy.conditions.ports)
+        && other.policy.conditions.headers.iter().all(|it| own.policy.conditions.headers.contains(it))
 }

@@ -18,7 +18,7 @@ use std::str::FromStr;
 
 use ringway_table::{DirectoryAnswer, Table, Target, Version, pool_by_hash};
 
-use crate::options::{RouteError, RoutingOptions};
+use crate::options::{RouteError, RouteOptions, RoutingOptions};
 
 pub use directory::{Directory, DirectoryQuestion, DirectoryRow};
 pub use open_requests::HeldRow;
@@ -131,7 +131,7 @@ impl RoutingOptions {
             true => Ok(()),
             false => Err(RouteError::UnknownTable { place: place.to_owned(), table: table.clone() }),
         };
-        for (route, policy) in &self.policies {
+        for RouteOptions { name: route, policy, .. } in &self.routes {
             if let Some(PoolByKey::Table(table)) = &policy.pool_by_key {
                 check_table(&format!("route `{route}`"), table)?;
             }
@@ -177,7 +177,7 @@ impl RoutingOptions {
     #[must_use]
     pub fn routes_of_table(&self, name: &str) -> BTreeSet<String> {
         let mut routes = BTreeSet::new();
-        for (route, policy) in &self.policies {
+        for RouteOptions { name: route, policy, .. } in &self.routes {
             if let Some(PoolByKey::Table(first)) = &policy.pool_by_key
                 && self.tables_from(first).any(|(other, _)| other == name)
             {
@@ -192,7 +192,7 @@ impl RoutingOptions {
     pub fn keys_in_table(&self, name: &str, key: &str) -> Vec<Vec<u8>> {
         let mut keys = Vec::new();
         for route in &self.routes {
-            let by_key = self.policies.get(&route.name).and_then(|policy| policy.pool_by_key.as_ref());
+            let by_key = route.policy.pool_by_key.as_ref();
             if let Some(PoolByKey::Table(first)) = by_key
                 && self.tables_from(first).any(|(other, _)| other == name)
             {
@@ -205,7 +205,7 @@ impl RoutingOptions {
 
     /// The tables that routes name.
     fn first_tables(&self) -> impl Iterator<Item = &String> {
-        self.policies.values().filter_map(|policy| match &policy.pool_by_key {
+        self.policies().filter_map(|policy| match &policy.pool_by_key {
             Some(PoolByKey::Table(name)) => Some(name),
             _ => None,
         })

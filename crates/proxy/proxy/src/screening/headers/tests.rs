@@ -362,8 +362,14 @@ fn only_headers_used_by_the_routing_options_are_parsed() {
     let all = ["x-tenant", "cookie", "host", "forwarded"];
     let keyed = |key: KeySource, host: Option<&str>| {
         let matching = RouteMatch { host: host.map(|host| host.parse().unwrap()), ..RouteMatch::default() };
-        let route =
-            RouteOptions { name: "r".into(), matching, key, part: None, reads: ReadConsistency::Primary };
+        let route = RouteOptions {
+            name: "r".into(),
+            matching,
+            key,
+            part: None,
+            reads: ReadConsistency::Primary,
+            policy: Default::default(),
+        };
         RoutingOptions { routes: vec![route], ..RoutingOptions::default() }
     };
     let adding = |forwarded, x_forwarded| {

@@ -246,7 +246,7 @@ fn error_responses_declared_as_expected_are_not_counted_as_failures() {
         let mut options = options();
         options.headers.plain_backends = true;
         let policy = RoutePolicy { errors_expected: true, ..RoutePolicy::default() };
-        options.policies.insert(options.routes[0].name.clone(), policy);
+        options.routes[0].policy = policy;
         let router = cluster.router(options);
         for key in 0..9 {
             assert_eq!(call(&router, get_key(key)).await.0, 503);

@@ -40,7 +40,7 @@ fn body_with_a_key_is_sent_whole_and_again_after_a_reset() {
     run(async {
         let (first, second) = (FakeNode::start([reset()]).await, FakeNode::start([]).await);
         let mut options = by_body();
-        options.policies.entry(options.routes[0].name.clone()).or_default().only_reads = true;
+        options.routes[0].policy.only_reads = true;
         let router = Cluster::derived(&[(first.addr, Alive), (second.addr, Alive)]).router(options);
         let text = document(150_000);
         assert_eq!(call(&router, put(in_frames(&text, false))).await.0, 200);

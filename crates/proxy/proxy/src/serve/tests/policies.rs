@@ -15,7 +15,7 @@ const BRIEF: Duration = Duration::from_millis(50);
 fn brief_but(policy: RoutePolicy) -> RoutingOptions {
     let mut options = options();
     (options.upstream.total_timeout, options.upstream.head_timeout) = (BRIEF, BRIEF);
-    options.policies.insert(options.routes[0].name.clone(), policy);
+    options.routes[0].policy = policy;
     options
 }
 
@@ -51,7 +51,7 @@ fn post_on_a_read_only_route_is_retried_like_a_get() {
             let node = FakeNode::start([reset()]).await;
             let mut options = options();
             let policy = RoutePolicy { only_reads, ..RoutePolicy::default() };
-            options.policies.insert(options.routes[0].name.clone(), policy);
+            options.routes[0].policy = policy;
             let router = Cluster::derived(&[(node.addr, Alive)]).router(options);
             assert_eq!(call(&router, post()).await.0, status);
             let heads = node.heads();

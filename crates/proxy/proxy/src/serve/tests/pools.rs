@@ -11,9 +11,8 @@ pub(super) fn options_with(pools: &[(&str, &PoolSource)]) -> RoutingOptions {
     for (name, source) in pools {
         let mut route = RouteOptions::path(&format!("/{name}/{{key}}"), "key").unwrap();
         route.name = (*name).to_owned();
+        route.policy = RoutePolicy { pool: Some((*name).to_owned()), ..RoutePolicy::default() };
         options.routes.push(route);
-        let policy = RoutePolicy { pool: Some((*name).to_owned()), ..RoutePolicy::default() };
-        options.policies.insert((*name).to_owned(), policy);
         let pool = PoolOptions::new((*source).clone(), &options);
         options.pools.insert((*name).to_owned(), pool);
     }

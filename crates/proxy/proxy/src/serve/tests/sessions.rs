@@ -84,7 +84,7 @@ fn session_token_may_be_stored_in_a_cookie() {
         let node = FakeNode::start([at("1.7"), at("1.7")]).await;
         let mut options = any_reads();
         let policy = RoutePolicy { session_cookie: Some("seen".to_owned()), ..RoutePolicy::default() };
-        options.policies.insert(options.routes[0].name.clone(), policy);
+        options.routes[0].policy = policy;
         let router = Cluster::at_epoch_1(&[(node.addr, Alive)]).router(options);
         let first = router.serve(put("v"), info()).await;
         assert_eq!(first.headers()["set-cookie"], "seen=0-1-7; Path=/; HttpOnly; SameSite=Lax");

@@ -87,7 +87,7 @@ fn backup_gets_requests_only_while_the_whole_pool_is_down() {
         let mut options = of_store(options_with(&[("spare", &PoolSource::new(spares.feed()))]));
         options.hold = brief_hold().hold;
         let policy = RoutePolicy { backup_pool: Some("spare".to_owned()), ..RoutePolicy::default() };
-        options.policies.insert(options.routes[0].name.clone(), policy);
+        options.routes[0].policy = policy;
         let owner = refused_addr().await;
         let cluster = Cluster::derived(&[(owner, Dead), (other.addr, Alive)]);
         let router = cluster.router(options);

@@ -61,7 +61,7 @@ fn long_ejections() -> RoutingOptions {
 fn retry_on_503(options: &mut RoutingOptions) {
     let policy =
         RoutePolicy { retry_statuses: vec![http::StatusCode::SERVICE_UNAVAILABLE], ..RoutePolicy::default() };
-    options.policies.insert(options.routes[0].name.clone(), policy);
+    options.routes[0].policy = policy;
 }
 
 /// Workers that spare the owner for ten minutes.
