@@ -57,7 +57,7 @@ fn files_with_secrets_work_as_editors_save_them_or_the_cause_is_named() {
     ] {
         for encode in [u16::to_le_bytes, u16::to_be_bytes] {
             site.write("secret", Vec::from_iter(on_windows(secret).encode_utf16().flat_map(encode)));
-            assert_has(&check(&site, &text), if *secret == pem { "UTF-16" } else { "passed\n" });
+            assert_has(&check(&site, &text), "passed\n");
         }
         site.write("secret", on_windows(secret));
         let output = check(&site, &text);

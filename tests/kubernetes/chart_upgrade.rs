@@ -1,4 +1,4 @@
-//! Upgrades from the released chart, with the values that it lacks.
+//! Upgrades from the released chart.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,9 +7,6 @@ use super::chart::{render, render_chart};
 use super::control_plane::{ControlPlane, in_own_network};
 use super::packaging;
 use crate::support::succeed;
-
-const RELEASED_COMMIT: &str = "e342be12";
-const RELEASED_VERSION: &str = "0.2.0";
 
 /// Replaces `CONTAINER` in values. The namespace demands this security context.
 const CONTAINER: &str = "image: other, resources: { requests: { cpu: 10m } }, \
@@ -77,7 +74,7 @@ fn values_of_the_released_chart_render_the_same_objects() {
         "config: \"pools: { a: { kubernetes: { namespace: b }, redis: { listen: '[::]:6380' } } }\"",
     ] {
         let before = render_chart(&released, values, &[]).unwrap();
-        let before = before.replace(RELEASED_VERSION, env!("CARGO_PKG_VERSION"));
+        let before = before.replace(latest_release().0, env!("CARGO_PKG_VERSION"));
         let now = render(values).unwrap();
         assert_eq!(without_additions(&now), without_additions(&before), "{values}");
     }
@@ -138,7 +135,13 @@ fn released_chart(dir: &Path) -> PathBuf {
     let script =
         "git -c 'safe.directory=*' archive $0 packaging/helm config/observability | tar -x -C \"$1\"";
     let mut unpack = Command::new("sh");
-    unpack.args(["-c", script, RELEASED_COMMIT]).arg(dir).current_dir(packaging(".."));
+    unpack.args(["-c", script, latest_release().1]).arg(dir).current_dir(packaging(".."));
     succeed(unpack);
     dir.join("packaging/helm/ringway")
+}
+
+/// The version and the commit of the latest release, from its heading in the changelog.
+fn latest_release() -> (&'static str, &'static str) {
+    let mut lines = include_str!("../../CHANGELOG.md").lines();
+    lines.find_map(|line| line.strip_prefix("## ")?.strip_suffix(')')?.split_once(" (commit ")).unwrap()
 }

@@ -156,7 +156,7 @@ fn failed_restart_leaves_the_old_process_serving_and_status_names_the_cause() {
         (|site| site.edit("workers", "wrokers"), "wrokers"),
         (|site| site.install("missing"), "cannot start"),
         (|site| site.install_script("echo '\"Hello\"' >&0; head -n 1; kill -KILL $$"), "SIGKILL"),
-        (|site| site.install_script("rm proxy.ready; exit 1"), "a release before 0.3.0"),
+        (|site| site.install_script("rm proxy.ready; exit 1"), "before it asked for the sockets"),
     ];
     for (cause_fault, message) in faults {
         cause_fault(&site);

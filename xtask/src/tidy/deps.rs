@@ -137,14 +137,19 @@ const RULES: &[Rule] = &[
         ],
         &[ERRORS, HASH, RINGS, SNAPSHOT, AEAD, REDIS],
     ),
-    shell("ringway-member", &["ringway-codec", "ringway-control", "ringway-gossip", "ringway-topology"]),
+    shell(
+        "ringway-member",
+        &["ringway-durable", "ringway-codec", "ringway-control", "ringway-gossip", "ringway-topology"],
+    ),
     shell("ringway-client", &[]),
+    shell("ringway-durable", &[]),
     pure("ringway-text", &[], &[ERRORS, ENCODINGS]),
     shell("ringway-stores", &["ringway-client"]),
     // `ringway-backends` uses only the clock of `ringway-member`.
     shell(
         "ringway-backends",
         &[
+            "ringway-durable",
             "ringway-client",
             "ringway-control",
             "ringway-member",
@@ -155,18 +160,26 @@ const RULES: &[Rule] = &[
         ],
     ),
     // `ringway-net` knows no protocol either. `sources.rs` checks that it names none.
-    shell("ringway-net", &["ringway-reason"]),
+    shell("ringway-net", &["ringway-text", "ringway-reason"]),
     // `ringway-http` speaks the protocols. It does not choose the node for a request, so it knows no cluster.
     shell("ringway-http", &["ringway-net", "ringway-reason"]),
     // `ringway-dispatch` chooses the node for a request. It knows no protocol either.
     shell("ringway-dispatch", &["ringway-net", "ringway-reason", "ringway-choice", "ringway-topology"]),
     shell(
         "ringway-proxy",
-        &["ringway-dispatch", "ringway-http", "ringway-choice", "ringway-table", "ringway-topology"],
+        &[
+            "ringway-codec",
+            "ringway-dispatch",
+            "ringway-http",
+            "ringway-choice",
+            "ringway-table",
+            "ringway-topology",
+        ],
     ),
     shell(
         "ringway-node",
         &[
+            "ringway-durable",
             "ringway-client",
             "ringway-codec",
             "ringway-control",
@@ -179,6 +192,7 @@ const RULES: &[Rule] = &[
     shell(
         "ringway-companion",
         &[
+            "ringway-durable",
             "ringway-codec",
             "ringway-control",
             "ringway-http",

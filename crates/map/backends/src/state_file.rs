@@ -4,12 +4,13 @@
 mod format;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ringway_control::backends::CommittedList;
+use ringway_durable::Readers;
 use thiserror::Error;
 
 /// The settings that decide where keys are stored, as texts, by their pool, table or route.
@@ -233,14 +234,7 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
     // Containers that share the directory have the same process id.
     let suffix = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
     let temporary = path.with_extension(format!("{suffix:016x}.new"));
-    let write = || {
-        let mut file = File::create(&temporary)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, &path)
-    };
-    write().inspect_err(|_| _ = fs::remove_file(&temporary))?;
-    File::open(directory)?.sync_all()
+    ringway_durable::replace(&path, &temporary, text.as_bytes(), Readers::ByUmask)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringway_base::{Rng, Timers};
+use ringway_codec::truncate;
 use thiserror::Error;
 
 use crate::anti_entropy::Sums;
@@ -182,7 +183,7 @@ impl Gossip {
         debug_assert!(config.validate().is_ok() && cluster.len() <= ID_BYTES_MAX, "checked by the program");
         terms.truncate(TERMS_BYTES_MAX);
         identity.generation = identity.generation.min(wire::LIFE_MAX);
-        identity.id = truncate(&identity.id).into();
+        identity.id = truncate(&identity.id, ID_BYTES_MAX).into();
         let mut sums = Sums::default();
         let mut rng = Rng::new(seed ^ xxhash_rust::xxh3::xxh3_64(identity.id.as_bytes()));
         let mut timers = Timers::default();
@@ -192,7 +193,7 @@ impl Gossip {
         timers.set(Timer::AntiEntropy, phase(config.anti_entropy_interval, &mut rng));
         timers.set(Timer::Isolation, now + config.isolation_after);
         Self {
-            cluster: truncate(cluster).into(),
+            cluster: truncate(cluster, ID_BYTES_MAX).into(),
             terms: terms.into(),
             id: identity.id.clone(),
             addr: identity.addr,
@@ -812,10 +813,4 @@ impl Gossip {
         };
         *counter += 1;
     }
-}
-
-/// The longest prefix of a name that fits into a message.
-fn truncate(name: &str) -> &str {
-    let end = (0..=name.len().min(ID_BYTES_MAX)).rev().find(|end| name.is_char_boundary(*end)).unwrap_or(0);
-    &name[..end]
 }

@@ -8,23 +8,19 @@
 //! Several members on one machine may share a file. A member that finds a later version in the file leaves the file
 //! unchanged. If a file cannot be written but already holds the keys, the write counts as successful.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::{self, File};
+use std::io::{self};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ringway_durable::{Readers, directory_of};
 use ringway_gossip::KeyringFile;
 use tokio::task::{JoinError, JoinSet};
 
-use crate::record_file::{directory_of, rename_durably};
 use crate::stats::Counters;
 
 /// Shortest time between a failed write and the next attempt.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
-/// Only the owner may read and write the file.
-const MODE: u32 = 0o600;
-
 /// The outcome of a write.
 pub(crate) type Written = (KeyringFile, Result<(), String>);
 
@@ -49,13 +45,7 @@ fn replace(path: &Path, member: &str, text: &[u8]) -> io::Result<()> {
     // Members that share the keyring file must use different temporary files.
     let mut temp_path = path.as_os_str().to_owned();
     temp_path.push(format!(".{member}.tmp"));
-    let temp_path = PathBuf::from(temp_path);
-    let replaced = create(&temp_path, text).and_then(|()| rename_durably(&temp_path, path));
-    if replaced.is_err() {
-        // Leave no key behind in the temporary file. Report the first error, not an error of this cleanup.
-        let _ = fs::remove_file(&temp_path);
-    }
-    replaced
+    ringway_durable::replace(path, Path::new(&temp_path), text, Readers::Owner)
 }
 
 /// Syncs an existing file, because the program that wrote it may not have done so: that could be a member whose sync
@@ -70,18 +60,6 @@ fn sync_existing(path: &Path) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Creates a new file. Removes an existing file first: a crash may have left it behind, and it may have other
-/// permissions.
-fn create(path: &Path, text: &[u8]) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(MODE).open(path)?;
-    file.write_all(text)?;
-    file.sync_all()
 }
 
 /// Writes the latest keyring to the file, off the driver's thread, until a write succeeds.

@@ -99,20 +99,10 @@ pub(crate) fn write(path: &Path, cluster: &str, records: &[Record]) -> io::Resul
     file.set_len(bytes.len() as u64)?;
     file.sync_all()?;
     drop(file);
-    rename_durably(Path::new(&temp_path), path)?;
+    ringway_durable::rename(Path::new(&temp_path), path)?;
     // The records are stored, whether or not there is space for the next ones.
     let _ = std::fs::write(&temp_path, vec![0; bytes.len() + GROWTH_BYTES]);
     Ok(())
-}
-
-/// Renames a file within its directory. The rename is durable only after a sync of the directory.
-pub(crate) fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
-    std::fs::rename(from, to)?;
-    File::open(directory_of(to))?.sync_all()
-}
-
-pub(crate) fn directory_of(file: &Path) -> &Path {
-    file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// Shortest time between two writes.

@@ -17,11 +17,11 @@ use ringway_proxy::{AccessRule, KeySource, Reason, RouteOptions, RoutingOptions,
 use ringway_topology::{Health, KEY_BYTES_MAX, Map, NodeEntry, NodeIndex, Ownership, Partition};
 use serde::Deserialize;
 
-use super::AdminState;
 use super::answer::AdminRefusal;
 use super::api::{Explanation, OwnerView, RequestExplanation, SampleRequest};
 use super::browser::is_json;
-use super::{pools, tables};
+use super::{AdminState, pools, tables};
+use crate::query::parameters;
 use crate::text;
 
 /// The characters to encode: all except the unreserved characters of RFC 3986.
@@ -44,9 +44,7 @@ pub(super) struct ExplainQuery<'q> {
 
 impl<'q> ExplainQuery<'q> {
     pub(super) fn parse(query: Option<&'q str>) -> Self {
-        let value = |name: &str| {
-            query.unwrap_or_default().split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
-        };
+        let value = |name: &str| parameters(query).find(|(other, _)| *other == name).map(|(_, value)| value);
         let route = value("route").map(|route| percent_decode_str(route).decode_utf8_lossy().into_owned());
         ExplainQuery { key: value("key"), route, is_brief: value("brief") == Some("true") }
     }

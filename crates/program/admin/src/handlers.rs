@@ -27,6 +27,7 @@ use super::{
     dump, explain, explain_keys, force, hot, keys, moves, orders, overview, plans, pools, protocols, ready,
     restart, stores, tables, views,
 };
+use crate::query::{only_parameter, parameters};
 use crate::ui;
 
 /// The header that a request for a change must have, unless its body is JSON. Another site's web page cannot make a
@@ -143,8 +144,7 @@ async fn show(state: &Arc<AdminState>, page: &AdminPage<'_>, request: Request<In
             Err(detail) => problem(StatusCode::BAD_REQUEST, "bad_query", detail),
         },
         AdminPage::Plans => {
-            let lists_moves =
-                !request.uri().query().unwrap_or_default().split('&').any(|pair| pair == "moves=0");
+            let lists_moves = !parameters(request.uri().query()).any(|pair| pair == ("moves", "0"));
             match body_of(request).await {
                 Ok(body) => json_or_refusal(plans::preview(sources, &map, &body, lists_moves).await),
                 Err(refusal) => refusal.into_response(),
@@ -476,11 +476,8 @@ fn events(sources: &AdminSources, query: Option<&str>) -> AdminResponse {
 
 /// Reads `after=NUMBER`. Default: 0.
 fn after(query: Option<&str>) -> Result<u64, String> {
-    query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()).try_fold(0, |_, pair| {
-        pair.strip_prefix("after=")
-            .and_then(|number| number.parse::<u64>().ok())
-            .ok_or_else(|| format!("{pair}: this path takes after=NUMBER, and nothing else"))
-    })
+    let Some(number) = only_parameter(query, "after", "NUMBER")? else { return Ok(0) };
+    number.parse().map_err(|_| format!("after={number}: this path takes after=NUMBER, and nothing else"))
 }
 
 #[cfg(test)]

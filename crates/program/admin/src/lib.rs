@@ -47,6 +47,7 @@ pub mod plan;
 mod plans;
 mod pools;
 mod protocols;
+mod query;
 mod ready;
 pub mod reports;
 mod restart;

@@ -12,6 +12,7 @@ use super::AdminSources;
 use super::answer::AdminRefusal;
 use super::explain::decode;
 use super::routes::RowVerb;
+use crate::query::parameters;
 use crate::text::parse_duration;
 
 /// How long requests may wait for a move, unless the order says otherwise.
@@ -229,8 +230,7 @@ impl OrderQuery {
             RowVerb::Remove => &["key"],
             RowVerb::Forget => &["proxy"],
         };
-        let argument = |pair: &str| {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        let argument = |(name, value): (&str, &str)| {
             let name = names.iter().find(|known| **known == name);
             let name = name.ok_or_else(|| format!("`{}` takes only {}", verb.as_str(), names.join(", ")))?;
             if value.is_empty() {
@@ -240,7 +240,7 @@ impl OrderQuery {
             let text = text.filter(|text| text.len() <= KEY_BYTES_MAX && !text.contains(char::is_control));
             Ok((*name, text.ok_or_else(|| format!("`{name}` must be text without control characters"))?))
         };
-        let arguments = query.split('&').filter(|pair| !pair.is_empty()).map(argument);
+        let arguments = parameters(Some(query)).map(argument);
         let mut parsed = Self(Vec::new());
         for argument in arguments {
             let (name, value) = argument.map_err(bad_query)?;

@@ -53,7 +53,7 @@ pub(super) enum AdminPage<'p> {
     Plans,
     /// `/v1/plans/{digest}/commit`
     Commit(&'p str),
-    /// A commit that moves keys. It has a path of its own, because an earlier version would ignore an argument.
+    /// A commit that moves keys. It has a path of its own, so that no listener can take it for a commit without a move.
     CommitAndMove(&'p str),
     /// `/v1/members/{id}/{drain,evict,activate}`
     Order(&'p str, OrderVerb),

@@ -19,6 +19,7 @@ use super::api::{
 use super::desired;
 use super::reports::add_up_waiting;
 use crate::plan::has_desired_owners;
+use crate::query::parameters;
 use crate::text;
 
 /// Largest number of moves in one response.
@@ -41,8 +42,7 @@ impl PartitionsQuery {
     /// A parameter is unknown or invalid. The message names it.
     pub(super) fn parse(query: Option<&str>) -> Result<Self, String> {
         let mut page = Self { from: 0, limit: PAGE_MAX, node: None };
-        for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        for (name, value) in parameters(query) {
             let number = || value.parse::<u32>().map_err(|_| format!("{name}={value}: not a number"));
             match name {
                 "from" => page.from = number()?,

@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use jiff::civil::Date;
+
 /// Maximum number of clients with cookies.
 pub(crate) const CLIENTS_MAX: u32 = 1_000_000;
 /// Largest sum of the names and values of one client, in bytes. A cookie that does not fit is ignored.
@@ -63,7 +65,7 @@ fn date_ms(text: &str) -> Option<u64> {
         ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
     let text = text.to_ascii_lowercase();
     let words = || text.split(|c: char| !c.is_ascii_alphanumeric() && c != ':');
-    let month = words().find_map(|word| MONTHS.iter().position(|month| word.starts_with(month)))? as i64;
+    let month = words().find_map(|word| MONTHS.iter().position(|month| word.starts_with(month)))?;
     let number = |word: &str| word.parse::<u16>().ok().map(i64::from);
     let mut time = words().find(|word| word.contains(':'))?.split(':').take(3);
     let seconds = time.try_fold(0, |seconds, part| Some(seconds * 60 + number(part)?))?;
@@ -77,10 +79,9 @@ fn date_ms(text: &str) -> Option<u64> {
         } else {
             0
         };
-    // With years that begin in March, the leap day is the last one. 1970 begins on day 719,468.
-    let (year, month) = (year - i64::from(month < 2), (month + 10) % 12);
-    let days = year * 365 + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 1 - 719_468;
-    Some(u64::try_from((days * 86_400 + seconds) * 1_000).unwrap_or(0))
+    let date = Date::new(year.try_into().ok()?, month as i8 + 1, day.try_into().ok()?).ok()?;
+    let midnight = date.duration_since(Date::constant(1970, 1, 1)).as_secs();
+    Some(u64::try_from((midnight + seconds) * 1_000).unwrap_or(0))
 }
 
 #[cfg(test)]

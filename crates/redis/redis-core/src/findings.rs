@@ -342,7 +342,7 @@ pub(crate) fn of_server(
             format!(
                 "{name} refuses `{command}`, so a commit could only wait for the other proxies to follow it"
             ),
-            "restart proxies that were suspended then, or that run an earlier version; allow the command for later commits",
+            "restart proxies that were suspended then; allow the command for later commits",
         );
     }
     findings

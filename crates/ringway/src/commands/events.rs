@@ -24,9 +24,8 @@ struct EventsPage {
     events: Vec<EventView>,
     /// The number of the last event.
     next: u64,
-    /// Changes when the process restarts. Earlier versions do not send it.
-    #[serde(default)]
-    life: Option<u64>,
+    /// Changes when the process restarts.
+    life: u64,
 }
 
 /// Prints the last events, and with `--follow` every new one until Ctrl-C.
@@ -63,13 +62,13 @@ pub(crate) async fn run(args: &EventsArgs) -> Result<ExitCode, Failure> {
 /// How far the events of a process have been read.
 struct Place {
     next: u64,
-    life: Option<u64>,
+    life: u64,
 }
 
 impl Place {
     /// Whether the page comes from another run of the process, whose numbers start at 1 again.
     fn is_before_restart(&self, page: &EventsPage) -> bool {
-        page.life != self.life || page.next < self.next
+        page.life != self.life
     }
 }
 
@@ -134,10 +133,9 @@ mod tests {
 
     #[test]
     fn events_command_detects_the_restart_of_the_process_that_it_follows() {
-        let place = Place { next: 50, life: Some(1) };
+        let place = Place { next: 50, life: 1 };
         let page = |next, life| EventsPage { events: Vec::new(), next, life };
-        assert!(!place.is_before_restart(&page(50, Some(1))));
-        assert!(place.is_before_restart(&page(60, Some(2))), "more events than before the restart");
-        assert!(place.is_before_restart(&page(3, Some(1))));
+        assert!(!place.is_before_restart(&page(50, 1)));
+        assert!(place.is_before_restart(&page(60, 2)), "more events than before the restart");
     }
 }

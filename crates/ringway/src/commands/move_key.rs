@@ -82,8 +82,8 @@ pub(crate) async fn run(args: &MoveArgs) -> Result<ExitCode, Failure> {
         return report(args, &checked, &format!("all proxies are ready to move {row} from {from} to {to}"));
     }
     let held = call(args, RowVerb::Hold, &query).await?;
-    // Proxies of earlier releases name no hold.
-    let query = held.hold.as_ref().map_or(query.clone(), |id| format!("{query}&hold={id}"));
+    let hold = held.hold.as_ref().ok_or_else(|| anyhow!("the proxy's response names no hold"))?;
+    let query = format!("{query}&hold={hold}");
     let (row, quiet_at) = (printable(&held.row), Instant::now());
     let remaining = Duration::from_millis(held.remaining_ms.unwrap_or_default());
     if let Err(problem) = copy(args, &held, quiet_at + remaining, &mut signals).await {

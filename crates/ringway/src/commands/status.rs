@@ -599,7 +599,7 @@ mod tests {
             why: None,
         };
         let here = HereView {
-            roles: [("taking_office".to_owned(), 2)].into(),
+            roles: [(PartitionRole::TakingOffice, 2)].into(),
             moves: vec![MoveRow { partition: 7, moving }],
             moving: 1,
             ..HereView::default()

@@ -1,4 +1,6 @@
-//! Memory, processor time and open files of this process, under the standard names of Prometheus client libraries.
+//! Memory, CPU time and open files of this process, under the standard names of Prometheus client libraries.
+//!
+//! The collector of the crate `prometheus` counts CPU time in whole seconds, and lacks the limit of virtual memory.
 
 use std::fs;
 use std::sync::{Mutex, PoisonError};

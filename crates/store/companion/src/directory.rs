@@ -12,13 +12,14 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use ringway_codec::{put_bytes, put_varint};
 use ringway_control::Founding;
+use ringway_durable::{Readers, sync_directory};
 use ringway_store_moves::{Ledger, MoveId, Ticket, Transit};
 use ringway_stores::{Listing, PathFile, StorePath};
 use ringway_topology::StoreId;
@@ -78,7 +79,7 @@ impl Directory {
         let journals = Vec::from_iter(self.journals().values().cloned());
         if !journals.is_empty() {
             journals.iter().try_for_each(PathFile::sync)?;
-            File::open(self.path.join(JOURNALS))?.sync_all()?;
+            sync_directory(&self.path.join(JOURNALS))?;
         }
         let encoded = ledger.encode();
         let mut slot = [&(encoded.len() as u32).to_be_bytes(), &encoded[..]].concat();
@@ -95,12 +96,7 @@ impl Directory {
             return Ok(());
         }
         slot.resize(SLOT_BYTES, 0);
-        let temporary = path.with_extension("new");
-        let mut file = File::create(&temporary)?;
-        file.write_all(&slot.repeat(2))?;
-        file.sync_all()?;
-        fs::rename(temporary, path)?;
-        self.sync()
+        ringway_durable::replace(&path, &path.with_extension("new"), &slot.repeat(2), Readers::ByUmask)
     }
 
     pub(crate) fn remove_ledger(&self) -> io::Result<()> {
@@ -162,7 +158,7 @@ impl Directory {
     }
 
     fn sync(&self) -> io::Result<()> {
-        File::open(&self.path)?.sync_all()
+        sync_directory(&self.path)
     }
 }
 

@@ -13,6 +13,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
+use ringway_durable::{Readers, sync_directory};
 use ringway_member::Nonce;
 use ringway_topology::{ClusterName, ClusterUuid, NodeId, StoreId};
 use rustix::fs::{FlockOperation, flock};
@@ -498,23 +499,12 @@ fn write_using_ballast(dir: &Path, write: impl Fn() -> io::Result<()>) -> io::Re
     }
 }
 
-/// Replaces a small file atomically: after a crash it has its old or its new content, whole. The new content goes
-/// to a temporary file, which is synced and renamed over the old one; then the directory is synced. The file has mode
-/// 600.
+/// Replaces a small file of a data directory. After a crash, the file has its old or its new content.
 ///
 /// # Errors
-/// One of these steps failed. The old file is unchanged, unless only the sync of the directory failed.
+/// The old file is unchanged, unless only the sync of the directory failed.
 pub fn write_durably(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    let temp_path = dir.join(format!("{name}.tmp"));
-    let mut file = private_file().write(true).create(true).truncate(true).open(&temp_path)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&temp_path, dir.join(name))?;
-    sync_directory(dir)
-}
-
-fn sync_directory(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
+    ringway_durable::replace(&dir.join(name), &dir.join(format!("{name}.tmp")), bytes, Readers::Owner)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringway_codec::{BigEndianReader, ReadProblem, put_bytes, put_varint};
+use ringway_codec::{BigEndianReader, ReadProblem, put_bytes, put_varint, truncate};
 use ringway_topology::{ClusterName, Epoch, NodeId, Owner, Partition, REPLICAS_MAX, StoreId};
 use thiserror::Error;
 
@@ -310,16 +310,9 @@ fn put_progress(out: &mut Vec<u8>, state: &CopyProgress) {
         }
         CopyProgress::Failed { why } => {
             out.push(2);
-            put_bytes(out, truncate(why).as_bytes());
+            put_bytes(out, truncate(why, WHY_BYTES_MAX).as_bytes());
         }
     }
-}
-
-/// The longest prefix of at most [`WHY_BYTES_MAX`] bytes that ends between characters.
-fn truncate(text: &str) -> &str {
-    let end =
-        text.char_indices().map(|(at, c)| at + c.len_utf8()).take_while(|end| *end <= WHY_BYTES_MAX).last();
-    &text[..end.unwrap_or(0)]
 }
 
 fn put_instance(out: &mut Vec<u8>, partition: Partition, epoch: Epoch) {

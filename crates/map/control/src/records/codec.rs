@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use ringway_codec::{BigEndianReader, ReadProblem, varint_bytes};
+use ringway_codec::{BigEndianReader, ReadProblem, truncate, varint_bytes};
 use ringway_topology::{NodeId, StoreId, Weight, ZoneName};
 
 use super::{FORMAT, RecordProblem, VERSION_TEXT_BYTES_MAX};
@@ -20,15 +20,6 @@ pub(super) fn put_address(out: &mut Vec<u8>, address: Option<SocketAddr>) {
         Some(address) => ringway_codec::put_address(out, address),
         None => out.push(0),
     }
-}
-
-/// The longest prefix of `text` of at most `bytes_max` bytes that ends between characters.
-pub(super) fn truncate(text: &str, bytes_max: usize) -> &str {
-    let mut end = text.len().min(bytes_max);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    &text[..end]
 }
 
 impl From<ReadProblem> for RecordProblem {

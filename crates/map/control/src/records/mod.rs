@@ -46,7 +46,8 @@ mod store;
 
 use std::net::SocketAddr;
 
-use codec::{RecordReader, put_address, put_text, truncate};
+use codec::{RecordReader, put_address, put_text};
+use ringway_codec::truncate;
 use ringway_gossip::RECORD_VALUE_BYTES_MAX;
 use ringway_topology::{NodeId, Phase, StoreId, Weight, ZoneName};
 use thiserror::Error;

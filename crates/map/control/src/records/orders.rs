@@ -2,9 +2,10 @@
 
 use std::fmt;
 
+use ringway_codec::truncate;
 use ringway_topology::{NodeId, REPLICAS_MAX, StoreId, Weight};
 
-use super::codec::{RecordReader, put_text, truncate};
+use super::codec::{RecordReader, put_text};
 use super::{Record, RecordProblem};
 
 /// The prefix of the keys of orders.

@@ -1,9 +1,9 @@
 //! The records of companions that run with `--store`. docs/internals/store-moves.md has their use.
 
-use ringway_codec::put_varint;
+use ringway_codec::{put_varint, truncate};
 use ringway_topology::{NodeId, StoreId};
 
-use super::codec::{RecordReader, put_text, truncate};
+use super::codec::{RecordReader, put_text};
 use super::{Record, RecordProblem};
 
 /// The prefix of the keys of [`StoreRecord`]s.

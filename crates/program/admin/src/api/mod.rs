@@ -13,7 +13,6 @@ use std::net::IpAddr;
 
 use ringway_control::Impairment;
 use ringway_reason::failure::Failure;
-use ringway_topology::Algorithm;
 use serde::{Deserialize, Serialize};
 
 pub use self::brief::{BriefExplanation, BriefOwner};
@@ -868,7 +867,6 @@ pub struct Explanation {
     /// The key's hash, 16 hex digits.
     pub hash: String,
     /// The name of the hash function. The placement determines which one is used.
-    #[serde(default = "key_hash_default")]
     pub hashed_by: String,
     /// The key's partition.
     pub partition: u32,
@@ -892,11 +890,6 @@ pub struct Explanation {
     /// The pool of the key, and the rows that say so. `None` if the pool does not depend on the key.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub place: Option<PlaceView>,
-}
-
-/// The hash function that earlier versions use. They do not send its name.
-fn key_hash_default() -> String {
-    Algorithm::Balanced.key_hash_name().to_owned()
 }
 
 /// An owner in an explanation.

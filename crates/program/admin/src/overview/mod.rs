@@ -25,12 +25,9 @@ use ringway_topology::{Health, Map, NodeId, NodeIndex, Ownership, Partition, Pla
 use tokio::time::MissedTickBehavior;
 
 use self::assessment::MapCache;
-pub(super) use self::assessment::assess;
 use self::history::{STEP, TrafficHistory};
 use self::owners::OwnersTable;
-pub(super) use self::recorder::observe;
 use self::recorder::{Recorder, ReportedFindings};
-pub(super) use self::view::{members, pool, pools};
 use super::answer::{AdminResponse, json, json_bytes, problem};
 use super::api::AwaitedView;
 use super::reports::{NodeReports, fetch_reports};
@@ -38,6 +35,11 @@ use super::{AdminState, desired, handlers, orders, views};
 use crate::diagnosis::latency::LatencyHistory;
 use crate::diagnosis::requests::RequestHistory;
 use crate::events::EventLog;
+use crate::query::only_parameter;
+
+pub(super) use self::assessment::assess;
+pub(super) use self::recorder::observe;
+pub(super) use self::view::{members, pool, pools};
 
 /// Number of steps over which the pace of moves is averaged.
 const PACE_STEPS: usize = 15;
@@ -375,14 +377,10 @@ pub(super) async fn overview(state: &Arc<AdminState>) -> AdminResponse {
 
 /// The response of `/v1/owners`.
 pub(super) async fn owners(state: &Arc<AdminState>, query: Option<&str>) -> AdminResponse {
-    let mut since = None;
-    for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
-        let Some(digest) = pair.strip_prefix("since=") else {
-            let detail = format!("{pair}: this path takes since=DIGEST, and nothing else");
-            return problem(StatusCode::BAD_REQUEST, "bad_query", detail);
-        };
-        since = Some(digest);
-    }
+    let since = match only_parameter(query, "since", "DIGEST") {
+        Ok(since) => since,
+        Err(detail) => return problem(StatusCode::BAD_REQUEST, "bad_query", detail),
+    };
     if state.overview.past().owners.is_empty() {
         let state = Arc::clone(state);
         let make_table = move || {

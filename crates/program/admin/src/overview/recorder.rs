@@ -270,7 +270,7 @@ impl ReportedFindings {
             let FindingView { node, table, .. } = finding.into();
             node.or(table).unwrap_or_default()
         };
-        // Earlier versions call refused connections a warning.
+        // The released kind of the event for refused connections is `warning`.
         let kinds = |finding: &Finding| match finding.is_warning() || finding.code == Code::ClientsRefused {
             true => ("warning", "warning_over"),
             false => ("problem", "problem_over"),

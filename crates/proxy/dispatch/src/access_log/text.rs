@@ -6,6 +6,9 @@
 use std::io::Write;
 use std::net::{IpAddr, SocketAddr};
 
+use jiff::Timestamp;
+use jiff::tz::Offset;
+
 /// Appends formatted text. This costs several times as much as the other functions, so usual lines avoid it.
 pub fn push(out: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
     // Writing to a vector does not fail.
@@ -183,28 +186,18 @@ struct CalendarTime {
 }
 
 impl CalendarTime {
-    /// Converts milliseconds since 1970. *Source*: Hinnant, "chrono-Compatible Low-Level Date Algorithms",
-    /// `civil_from_days`, without the years before 1970.
+    /// Converts milliseconds since 1970. A time after the year 9999 counts as the end of that year.
     fn of(ms: u64) -> Self {
-        const DAYS_FROM_MARCH_0000: u64 = 719_468;
-        const ERA_DAYS: u64 = 146_097;
-        let (seconds, ms) = (ms / 1_000, ms % 1_000);
-        let days = seconds / 86_400 + DAYS_FROM_MARCH_0000;
-        let (era, day_of_era) = (days / ERA_DAYS, days % ERA_DAYS);
-        let year_of_era =
-            (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-        let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-        // Years begin in March here, so that the leap day is the last day of a year.
-        let month_from_march = (5 * day_of_year + 2) / 153;
-        let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
+        let timestamp = i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+        let time = Offset::UTC.to_datetime(timestamp.unwrap_or(Timestamp::MAX));
         Self {
-            year: era * 400 + year_of_era + u64::from(month <= 2),
-            month,
-            day: day_of_year - (153 * month_from_march + 2) / 5 + 1,
-            hour: seconds / 3_600 % 24,
-            minute: seconds / 60 % 60,
-            second: seconds % 60,
-            ms,
+            year: time.year() as u64,
+            month: time.month() as u64,
+            day: time.day() as u64,
+            hour: time.hour() as u64,
+            minute: time.minute() as u64,
+            second: time.second() as u64,
+            ms: ms % 1_000,
         }
     }
 }

@@ -24,10 +24,6 @@ use super::intake::{Intake, RoundEnd};
 use crate::clock;
 use crate::counters::WorkerCounters;
 
-// Released programs have it under this path.
-#[doc(hidden)]
-pub use super::intake::is_saturated;
-
 /// Maximum number of task polls in one turn. After that the runtime checks for new I/O events, expired timers and new
 /// connections. The number is enough for the requests and responses of 64 busy connections and their final sends, so
 /// that these sends leave together ([`crate::task_yield`]). At some 10 µs per poll a turn takes a few milliseconds at

@@ -18,7 +18,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 const LIST_FILE_BYTES_MAX: u64 = 32 << 20;
 /// The beginning of a section.
 const BEGIN: &[u8] = b"-----BEGIN ";
-/// Windows editors write this mark at the beginning of UTF-8 text.
+/// Files that were joined with `cat` may each have begun with this mark.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// Wrong content that a file may have: a text that identifies it, its description, and what to do.
@@ -114,6 +114,8 @@ fn read(file: &Path, bytes_max: u64) -> Result<Vec<u8>, TlsError> {
     if bytes.len() as u64 > bytes_max {
         return Err(problem(file, format!("is larger than {bytes_max} bytes")));
     }
+    // A file that is no text may be DER, or have a comment in Latin-1.
+    let bytes = ringway_text::decode_text(&bytes).map_or(bytes, String::into_bytes);
     if memmem::find(&bytes, BEGIN).is_none() {
         return Ok(bytes);
     }
@@ -177,10 +179,7 @@ fn missing_section(file: &Path, text: &[u8], expected: &str, wrong_contents: &[W
 
 /// What a file is and what to do, if the file has the right content in another encoding.
 fn wrong_encoding(text: &[u8]) -> Option<(&'static str, &'static str)> {
-    if text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff") {
-        return Some(("text in UTF-16", "save it as UTF-8 or ASCII"));
-    }
-    match text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text).trim_ascii_start() {
+    match text.trim_ascii_start() {
         // These letters stand for `-----BEGIN`, and for the first bytes of DER.
         text if text.starts_with(b"LS0tLS1CRUdJT") => {
             Some(("PEM in base64, as in a Secret of Kubernetes", "decode it: base64 -d FILE > NEW"))
@@ -275,7 +274,6 @@ mod tests {
             (legacy.to_vec(), "swapped", "encrypted"),
             (pkcs12, "-nokeys", "-nocerts"),
             (b"\x30\x82\x01\x00\x30\x82".to_vec(), "openssl x509 -inform der", "openssl pkey -inform der"),
-            (b"\xff\xfe-\0-\0".to_vec(), "UTF-16", "UTF-16"),
             (b"LS0tLS1CRUdJTiBDRVJU".to_vec(), "base64 -d", "base64 -d"),
             (b"MIIBszCC\nAVmgAwIB\n".to_vec(), "without the lines", "without the lines"),
             (b"".to_vec(), "no certificate", "no private key"),

@@ -11,10 +11,12 @@ mod tests;
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
-pub(crate) use self::positions::{Candidates, Positions};
+use percent_encoding::percent_decode;
+
 use crate::routing::pattern::SEARCHED_BYTES_MAX;
-use crate::routing::percent::leniently_decoded_bytes;
 use crate::routing::template::{HostPattern, PathTemplate, RequiredSegment};
+
+pub(crate) use self::positions::{Candidates, Positions};
 
 /// A shorter list has no index, because a lookup costs about as much as judging half of its entries.
 const ENTRIES_MIN: usize = 8;
@@ -154,12 +156,12 @@ impl SegmentIndex {
     fn lookup(&self, raw: &[u8]) -> Positions {
         let mut found = self.for_any_text;
         if !self.by_text.is_empty()
-            && let Some(positions) = self.by_text.get(&TextHash::of(leniently_decoded_bytes(raw)))
+            && let Some(positions) = self.by_text.get(&TextHash::of(percent_decode(raw)))
         {
             found.unite(positions);
         }
         if !self.by_stem.is_empty()
-            && let Some(positions) = self.by_stem.get(&TextHash::of_stem(leniently_decoded_bytes(raw)))
+            && let Some(positions) = self.by_stem.get(&TextHash::of_stem(percent_decode(raw)))
         {
             found.unite(positions);
         }

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use percent_encoding::percent_decode;
 use ringway_choice::Reason;
 
 /// Decodes `%XX` and nothing else: a plus stays a plus.
@@ -22,23 +23,8 @@ pub(crate) fn form_decoded(raw: &[u8]) -> Result<Cow<'_, [u8]>, Reason> {
 /// Decodes `%XX`, and keeps any other `%`, as most servers do.
 pub(crate) fn leniently_decoded(raw: &[u8]) -> Vec<u8> {
     let mut decoded = Vec::with_capacity(raw.len());
-    decoded.extend(leniently_decoded_bytes(raw));
+    decoded.extend(percent_decode(raw));
     decoded
-}
-
-/// As [`leniently_decoded`], without an allocation.
-#[inline]
-pub(crate) fn leniently_decoded_bytes(mut raw: &[u8]) -> impl Iterator<Item = u8> {
-    std::iter::from_fn(move || {
-        if let [b'%', high, low, rest @ ..] = raw
-            && let Some(high) = hex_digit(*high)
-            && let Some(low) = hex_digit(*low)
-        {
-            raw = rest;
-            return Some(high << 4 | low);
-        }
-        raw.split_off_first().copied()
-    })
 }
 
 fn decoded(raw: &[u8], plus_is_space: bool) -> Result<Cow<'_, [u8]>, Reason> {

@@ -128,7 +128,7 @@ pub(crate) fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
 
 /// A collector refuses a whole batch for half a character.
 fn cut(text: &str) -> &str {
-    (0..=text.len().min(TEXT_BYTES_MAX)).rev().find_map(|end| text.get(..end)).unwrap_or_default()
+    ringway_codec::truncate(text, TEXT_BYTES_MAX)
 }
 
 fn put_text_attribute(out: &mut Vec<u8>, field: u64, key: &str, value: &str) {

@@ -255,8 +255,7 @@ impl Attempt {
                 if self.long_hold_of.is_some() {
                     (held.long_holds, held.copy_ms) = (held.long_holds + 1, time.as_millis() as u64);
                     held.progress.failures = held.progress.failures.saturating_add(1);
-                    held.progress.problem =
-                        Some(self.describe("its proxy has stopped, or another one is older than 0.3.0"));
+                    held.progress.problem = Some(self.describe("its proxy has stopped"));
                 }
                 return Ok(Need::Decision(held.into()));
             }

@@ -53,7 +53,7 @@ pub(super) struct Progress {
     hold: Option<Vec<u8>>,
     /// The line of `INFO` with the `master_replid` of the inspection. Empty if the server has none.
     history: String,
-    /// A proxy of an earlier version may still be writing, because the user lacks this command.
+    /// A proxy with an earlier edition may still be writing, because the user lacks this command.
     missing_right: Option<&'static str>,
 }
 

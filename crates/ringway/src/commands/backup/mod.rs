@@ -39,8 +39,8 @@ const CAUSES_LISTED_MAX: usize = 5;
 /// Writes a backup.
 ///
 /// # Errors
-/// Exit code 2 if the file cannot be created, 4 if `--admin` does not respond, 5 if it belongs to no storage cluster or
-/// a node is of an earlier version, and 1 if a partition is missing or the file cannot be written.
+/// Exit code 2 if the file cannot be created, 4 if `--admin` does not respond, 5 if it belongs to no storage cluster,
+/// and 1 if a partition is missing or the file cannot be written.
 pub(crate) async fn run(args: &BackupArgs) -> Result<ExitCode, Failure> {
     let members = ClusterMembers::discover(&args.admin).await?;
     let output = BackupOutput::create(&args.file).map_err(|error| Failure::from(error).of_input())?;

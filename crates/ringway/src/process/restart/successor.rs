@@ -63,7 +63,7 @@ impl Successor {
 
     /// Sends the sockets, and waits for [`Report::Accepting`].
     pub(super) async fn until_accepting(&mut self, proxy: &RunningProxy) -> anyhow::Result<Takeover> {
-        let mut hint = " before it asked for the sockets; a release before 0.3.0 needs a stop and a start";
+        let mut hint = " before it asked for the sockets";
         loop {
             match self.next_report().await {
                 Report::Started(_) => {}

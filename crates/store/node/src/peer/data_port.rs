@@ -132,7 +132,7 @@ async fn connect(addr: SocketAddr) -> Option<Reached> {
 pub(crate) struct DataPortReports(Mutex<BTreeMap<Owner, (Duration, bool)>>);
 
 impl DataPortReports {
-    /// Reads the result in a peer's response. Nodes of version 0.1.0 send none.
+    /// Reads the result in a peer's response. A peer that has not checked the port sends none.
     pub(crate) fn read(&self, from: &Owner, headers: &HeaderMap, now: Duration) {
         if let Some(result) = headers.get(DATA_PORT) {
             let mut reports = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -177,7 +177,7 @@ mod tests {
         assert!(!reports.is_blocked(S(10)));
         reports.read(&owner(2), &response(UNREACHABLE), S(10));
         reports.read(&owner(3), &HeaderMap::new(), S(10));
-        assert!(reports.is_blocked(S(10)), "a node of version 0.1.0 has no vote");
+        assert!(reports.is_blocked(S(10)), "a node without a result has no vote");
         reports.read(&owner(3), &response(REACHABLE), S(10));
         assert!(!reports.is_blocked(S(10)), "one of two");
         reports.read(&owner(4), &response(UNREACHABLE), S(12));

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use http::{header, request};
+use ringway_codec::truncate;
 use ringway_dispatch::access_log::text::push_ip;
 use ringway_http::http1::unparsed_head::{FieldLines, values};
 
@@ -50,7 +51,7 @@ impl ClientTexts {
         let authority = || uri.authority().map_or("", |authority| authority.as_str());
         let target = uri.path_and_query().map_or_else(authority, |target| target.as_str());
         self.target_bytes = u32::try_from(target.len()).unwrap_or(u32::MAX);
-        self.lengths.target = self.put(&target.as_bytes()[..truncated_length(target, TARGET_BYTES_MAX)]);
+        self.lengths.target = self.put(truncate(target, TARGET_BYTES_MAX).as_bytes());
         let mut field = |name| {
             let value = values(&parts.headers, lines, name).next().unwrap_or_default();
             self.put(&value[..value.len().min(FIELD_BYTES_MAX)])
@@ -68,13 +69,4 @@ impl ClientTexts {
         self.text.extend_from_slice(text);
         text.len() as u16
     }
-}
-
-/// The largest length up to `bytes_max` that splits no character.
-pub(super) fn truncated_length(text: &str, bytes_max: usize) -> usize {
-    let mut end = text.len().min(bytes_max);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    end
 }

@@ -37,6 +37,6 @@ fn long_request_target_is_truncated_in_the_access_log() {
         [&format!("{}...", &long[..TARGET_BYTES_MAX]), &long[..TARGET_BYTES_MAX], "/a?b", "/z"]
     );
     assert!(text.ends_with("\"GET /z HTTP/1.1\" 499 -\n"), "{text}");
-    let length = |bytes_max| client_texts::truncated_length("a\u{e9}b", bytes_max);
+    let length = |bytes_max| ringway_codec::truncate("a\u{e9}b", bytes_max).len();
     assert_eq!([2, 3, 9].map(length), [1, 3, 4]);
 }

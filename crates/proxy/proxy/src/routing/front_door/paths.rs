@@ -4,9 +4,10 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use http::Uri;
+use percent_encoding::percent_decode;
 use ringway_choice::Reason;
 
-use crate::routing::percent::{leniently_decoded, leniently_decoded_bytes};
+use crate::routing::percent::leniently_decoded;
 use crate::routing::template::{PathTemplate, is_literal_byte};
 
 /// What a server does to a path besides decoding it.
@@ -115,15 +116,14 @@ pub(crate) fn with_resolved_dots(sent: &str) -> BTreeSet<String> {
 /// Whether a segment begins with a dot once the path is decoded.
 fn has_leading_dot(path: &str) -> bool {
     let mut last = 0;
-    leniently_decoded_bytes(path.as_bytes())
+    percent_decode(path.as_bytes())
         .any(|byte| is_separator(&std::mem::replace(&mut last, byte)) && byte == b'.')
 }
 
 /// Whether a text has `..` once it is decoded.
 fn has_two_dots(text: &str) -> bool {
     let mut last = 0;
-    leniently_decoded_bytes(text.as_bytes())
-        .any(|byte| std::mem::replace(&mut last, byte) == b'.' && byte == b'.')
+    percent_decode(text.as_bytes()).any(|byte| std::mem::replace(&mut last, byte) == b'.' && byte == b'.')
 }
 
 /// The path as it is sent, and each of its readings.
@@ -288,7 +288,7 @@ fn read_path(path: &str, steps: &[Step]) -> ReadPath {
     let text = &mut read.path;
     for segment in segments {
         text.push('/');
-        leniently_decoded_bytes(segment.as_bytes()).for_each(|byte| push_encoded(text, byte));
+        percent_decode(segment.as_bytes()).for_each(|byte| push_encoded(text, byte));
     }
     if text.is_empty() {
         text.push('/');

@@ -283,7 +283,7 @@ fn write_to_a_dead_primary_without_successor_gives_503() {
     });
 }
 
-/// A node of an earlier version answers 421, as it does to every request for another owner.
+/// A node that cannot forward responds with 421, as it does to every request for another owner.
 #[test]
 fn write_is_relayed_by_another_node_if_an_unreachable_primary_is_not_replaced() {
     run(async {
