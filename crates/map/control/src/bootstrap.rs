@@ -147,7 +147,7 @@ fn difference(own_binding: &Binding, other: &Binding) -> Option<String> {
 /// [`FatalReason::ClaimsDiffer`]: this program would start from other owners than the cluster, and must not serve.
 ///
 /// *Cost*: that of [`Placement::whole`].
-pub fn first_claims(
+pub(crate) fn first_claims(
     settings: &ClusterSettings,
     contract: u16,
     record: &BootstrapRecord,

@@ -17,7 +17,7 @@ use crate::plane::STAND_IN_AFTER;
 use crate::stand_in::stand_ins;
 
 /// Shortest time between two updates of the desired placement for the ownership engine. Changes in between are merged.
-pub const WISHES_GAP: Duration = Duration::from_millis(20);
+pub(crate) const WISHES_GAP: Duration = Duration::from_millis(20);
 /// With thousands of pending moves, the gap is this long for each one. An update copies and compares all of them, and
 /// would otherwise take the CPU time that a slow node needs for the moves.
 const WISHES_GAP_PER_MOVE: Duration = Duration::from_micros(40);

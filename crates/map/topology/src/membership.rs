@@ -20,9 +20,6 @@ impl Weight {
     pub const ONE: Self = Self(1);
     /// Largest weight.
     pub const MAX: u32 = 1_000;
-    /// The largest weight, as a weight.
-    pub const MAX_WEIGHT: Self = Self(Self::MAX);
-
     /// `None` unless 1 ≤ `weight` ≤ 1,000. Zero is not a weight. To take all partitions from a node, drain it.
     #[must_use]
     pub fn new(weight: u32) -> Option<Self> {

@@ -20,7 +20,7 @@ use tokio::net::{TcpStream, UnixStream};
 
 use super::handlers::OPERATOR_HEADER;
 use super::read_tokens;
-use crate::failure::{Failure, UnknownPage};
+use crate::failure::Failure;
 
 /// Longest wait for a connection or a response.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
@@ -276,7 +276,11 @@ struct Problem {
 /// The failure for an unsuccessful response, with the listener's reason and next step.
 fn response_failure(url: &str, status: StatusCode, body: &[u8]) -> Failure {
     match serde_json::from_slice(body) {
-        Ok(Problem { reason, detail, .. }) if reason == "not_found" => Failure::from(UnknownPage(detail)),
+        Ok(Problem { reason, detail, .. }) if reason == "not_found" => {
+            let hint =
+                "the process may be of an earlier version than this command: `ringway members` shows it";
+            Failure::from(anyhow::anyhow!("{detail} (not_found); {hint}"))
+        }
         // Commands that wait must go on, as they do before the listener is open.
         Ok(Problem { reason, detail, next }) if reason == "starting" => {
             Failure::unreachable(anyhow::anyhow!("{detail} ({reason})\n  next: {next}"))
@@ -372,7 +376,7 @@ mod tests {
             let body = format!(r#"{{ "reason": "{reason}", "detail": "no such page: /v1/backup" }}"#);
             response_failure("http://a:1", StatusCode::NOT_FOUND, body.as_bytes())
         };
-        assert!(failure("not_found").is_unknown_page() && !failure("stores_nothing").is_unknown_page());
+        assert!(!failure("stores_nothing").message().contains("earlier version"));
         assert!(failure("not_found").message().contains("earlier version"));
     }
 

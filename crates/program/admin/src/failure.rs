@@ -25,19 +25,6 @@ pub struct Failure {
     error: anyhow::Error,
 }
 
-/// The admin listener does not have a path. The text is the listener's.
-#[derive(Debug)]
-pub(crate) struct UnknownPage(pub(crate) String);
-
-impl fmt::Display for UnknownPage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let hint = "the process may be of an earlier version than this command: `ringway members` shows it";
-        write!(f, "{} (not_found); {hint}", self.0)
-    }
-}
-
-impl std::error::Error for UnknownPage {}
-
 impl Failure {
     /// The command line or the configuration is invalid.
     pub fn bad_input(error: impl fmt::Display) -> Self {
@@ -63,11 +50,6 @@ impl Failure {
     /// Whether the admin listener did not answer. A process that is starting may answer later.
     pub fn is_unreachable(&self) -> bool {
         self.code == UNREACHABLE
-    }
-
-    /// Whether the admin listener does not have the path, as in a process of an earlier version.
-    pub fn is_unknown_page(&self) -> bool {
-        self.error.is::<UnknownPage>()
     }
 
     /// Whether the write failed because the reader of the output has closed the pipe (`| head`).

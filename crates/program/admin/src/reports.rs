@@ -158,7 +158,7 @@ impl NodeReports {
     }
 
     /// The number of copies that lack committed writes, by the node that holds these copies.
-    pub fn lagging_copies(&self) -> BTreeMap<&str, u64> {
+    pub(crate) fn lagging_copies(&self) -> BTreeMap<&str, u64> {
         let mut lagging = BTreeMap::new();
         for (node, copies) in self.by_node.values().flat_map(|report| &report.behind) {
             *lagging.entry(node.as_str()).or_default() += copies;

@@ -12,7 +12,7 @@ pub fn health(health: Health) -> &'static str {
 }
 
 /// A node's health, as it is in JSON, as the end of a sentence about the node.
-pub fn state_of(health: NodeHealth) -> String {
+pub(crate) fn state_of(health: NodeHealth) -> String {
     match health {
         NodeHealth::Left => "has stopped".to_owned(),
         NodeHealth::Unknown => "has not been seen yet".to_owned(),
@@ -36,7 +36,7 @@ pub fn phase(phase: Phase) -> &'static str {
 }
 
 /// The phase of a move.
-pub fn move_phase(phase: MovePhase) -> &'static str {
+pub(crate) fn move_phase(phase: MovePhase) -> &'static str {
     match phase {
         MovePhase::Preparing => "preparing",
         MovePhase::Copying => "copying",
@@ -123,7 +123,7 @@ pub fn first_ranges(numbers: impl IntoIterator<Item = u32>) -> String {
 }
 
 /// Parses the output of [`ranges()`]. Parts that are not a valid range are skipped.
-pub fn parse_ranges(ranges: &str) -> impl Iterator<Item = u32> {
+pub(crate) fn parse_ranges(ranges: &str) -> impl Iterator<Item = u32> {
     let range = |text: &str| {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         Some(first.parse().ok()?..=last.parse().ok()?)

@@ -72,7 +72,7 @@ impl Histogram {
 
     /// The percentiles that reports show.
     #[must_use]
-    pub fn percentiles(&self) -> Percentiles {
+    pub(crate) fn percentiles(&self) -> Percentiles {
         let ms = |latency: Duration| {
             if self.count == 0 { f64::NAN } else { (latency.as_secs_f64() * 1e6).round() / 1e3 }
         };

@@ -189,7 +189,7 @@ impl Workload {
     }
 
     /// The operation of the next arrival.
-    pub fn next_operation(&mut self) -> Operation {
+    pub(crate) fn next_operation(&mut self) -> Operation {
         let Mix { reads, deletes, inserts, scans, updates } = self.mix;
         let mut dice = self.random.fraction();
         let mut is_drawn = |share: f64| {

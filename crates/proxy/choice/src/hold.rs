@@ -34,7 +34,7 @@ impl HoldLimits {
     /// Largest number of held requests for one partition: half of the total, so that one stuck partition leaves
     /// capacity for the others.
     #[must_use]
-    pub fn requests_per_partition(&self) -> usize {
+    pub(crate) fn requests_per_partition(&self) -> usize {
         self.requests.div_ceil(2)
     }
 }

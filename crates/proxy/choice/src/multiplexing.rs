@@ -5,7 +5,7 @@
 //! *Invariant.* A multiplexed request can be sent again, so a lost connection fails none that has no response yet.
 
 /// Above this size, a body costs less on a connection of its own, where it also delays no other request.
-pub const SMALL_BODY_BYTES: u64 = 32 << 10;
+pub(crate) const SMALL_BODY_BYTES: u64 = 32 << 10;
 /// A response counts at most this much, so that one huge value ends multiplexing only for a few requests.
 const COUNTED_BYTES_MAX: u64 = 32 * SMALL_BODY_BYTES;
 /// The mean follows about this many responses.

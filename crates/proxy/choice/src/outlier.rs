@@ -102,7 +102,7 @@ impl OutlierDetector {
 
     /// Whether the node is neither ejected nor being probed. [`Self::chosen`] then has no effect.
     #[must_use]
-    pub fn is_counting(&self) -> bool {
+    pub(crate) fn is_counting(&self) -> bool {
         matches!(self.state, EjectionState::Counting { .. })
     }
 

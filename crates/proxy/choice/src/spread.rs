@@ -55,7 +55,7 @@ pub struct Spread {
 /// order, so an overflow does not cascade from neighbour to neighbour.
 #[inline]
 #[must_use]
-pub fn overflow_rank(name: u64, key: u64) -> u64 {
+pub(crate) fn overflow_rank(name: u64, key: u64) -> u64 {
     (name ^ key).wrapping_mul(MIXER)
 }
 

@@ -10,7 +10,7 @@ use crate::reason::Reason;
 /// Largest number of repeats that a request gets because its partition has other owners than the one tried. In
 /// `claimed` ownership it limits the newer claims that are followed in a row, without a hold between them. In `derived`
 /// ownership it limits the repeats after 421 responses.
-pub const MISDIRECTED_REPEATS_MAX: u32 = 3;
+pub(crate) const MISDIRECTED_REPEATS_MAX: u32 = 3;
 
 /// The outcome of one attempt at one owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

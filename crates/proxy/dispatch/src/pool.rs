@@ -606,7 +606,7 @@ impl Pool {
 
     /// A reader of the pool's map that may outlive this value.
     #[must_use]
-    pub fn map_reader(&self) -> SnapshotReader {
+    pub(crate) fn map_reader(&self) -> SnapshotReader {
         self.reader.borrow().clone()
     }
 

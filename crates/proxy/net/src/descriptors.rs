@@ -47,17 +47,17 @@ impl DescriptorLimits {
     }
 
     /// How many pipes the process may have. They take at most a sixteenth of the clients' descriptors.
-    pub fn pipes_max(self) -> u64 {
+    pub(crate) fn pipes_max(self) -> u64 {
         self.client_limit / 32
     }
 
     /// Whether a client's new connection is to be closed.
-    pub fn is_exhausted_for_client(self, socket: &impl AsFd) -> bool {
+    pub(crate) fn is_exhausted_for_client(self, socket: &impl AsFd) -> bool {
         number(socket) >= self.client_limit
     }
 
     /// Whether a new connection to a node is to be closed.
-    pub fn is_exhausted_for_node(self, socket: &impl AsFd) -> bool {
+    pub(crate) fn is_exhausted_for_node(self, socket: &impl AsFd) -> bool {
         number(socket) >= self.node_limit
     }
 

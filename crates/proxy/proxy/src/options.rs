@@ -222,7 +222,7 @@ impl KeySource {
 
     /// Whether a request without a key is served.
     #[must_use]
-    pub fn may_be_missing(&self) -> bool {
+    pub(crate) fn may_be_missing(&self) -> bool {
         self.places().last().is_some_and(Self::accepts_all)
     }
 

@@ -17,7 +17,7 @@ use crate::record::Stamp;
 /// The channel and the key of the proxy's own write. No subscriber hears of it.
 pub const MARKER: &str = "ringway:wait";
 /// Makes a write that reaches the append-only file, and leaves no key. The first `DEL` lets it run on a full server.
-pub const MARKER_SCRIPT: &str =
+pub(crate) const MARKER_SCRIPT: &str =
     "redis.call('DEL', KEYS[1]) redis.call('SET', KEYS[1], '') return redis.call('DEL', KEYS[1])";
 
 /// What a client waits for.

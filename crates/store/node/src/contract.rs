@@ -10,7 +10,7 @@ use ringway_topology::{Epoch, Map, Owner, Partition};
 use crate::problem::NodeRefusal;
 
 /// Router → node: the partition that the router computed for the key.
-pub const RINGWAY_PARTITION: HeaderName = HeaderName::from_static("ringway-partition");
+pub(crate) const RINGWAY_PARTITION: HeaderName = HeaderName::from_static("ringway-partition");
 /// Router → node: the epoch of the claim that the router follows. Node → router: the epoch at which the node
 /// served.
 pub const RINGWAY_EPOCH: HeaderName = HeaderName::from_static("ringway-epoch");
@@ -19,11 +19,11 @@ pub const RINGWAY_CLAIM: HeaderName = HeaderName::from_static("ringway-claim");
 /// Router → node, writes: the id of the write. A repeat has the same id.
 pub const RINGWAY_REQUEST_ID: HeaderName = HeaderName::from_static("ringway-request-id");
 /// Router → node: the router does not reach the primary, and this node has to forward the request to it.
-pub const RINGWAY_FORWARD: HeaderName = HeaderName::from_static("ringway-forward");
+pub(crate) const RINGWAY_FORWARD: HeaderName = HeaderName::from_static("ringway-forward");
 /// Router → node, reads: the consistency that the client asks for; `any` lets every owner respond.
 pub const RINGWAY_READS: HeaderName = HeaderName::from_static("ringway-reads");
 /// Node → router → client, in responses to `any` reads: how stale the value may be, in milliseconds.
-pub const RINGWAY_STALENESS: HeaderName = HeaderName::from_static("ringway-staleness");
+pub(crate) const RINGWAY_STALENESS: HeaderName = HeaderName::from_static("ringway-staleness");
 /// Router → node, in a client's session: the log position up to which the responding owner must have applied the
 /// log.
 pub const RINGWAY_AFTER: HeaderName = HeaderName::from_static("ringway-after");

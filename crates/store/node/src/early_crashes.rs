@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use crate::private::private_file;
 
 /// The file with the count, as text. There is none while the count is zero.
-pub const EARLY_CRASHES_FILE: &str = "early_crashes";
+pub(crate) const EARLY_CRASHES_FILE: &str = "early_crashes";
 
 /// The count of consecutive early crashes in a data directory. Failures to write the file are logged and change nothing
 /// else: a full disk must not keep a node from starting.

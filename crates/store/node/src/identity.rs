@@ -23,17 +23,17 @@ use thiserror::Error;
 use crate::private::{private_file, restrict};
 
 /// The file with the identity of a data directory.
-pub const IDENTITY_FILE: &str = "identity.json";
+pub(crate) const IDENTITY_FILE: &str = "identity.json";
 /// The file that a process locks by `flock` while it uses the directory. Its content, a process id, is for people.
-pub const LOCK_FILE: &str = "lock";
+pub(crate) const LOCK_FILE: &str = "lock";
 /// A file that a store may fill to reserve disk space. A start on a full disk empties the file, so that the node can
 /// at least serve reads.
 pub const BALLAST_FILE: &str = "ballast";
 /// Version of `identity.json`.
-pub const IDENTITY_FORMAT: u32 = 2;
+pub(crate) const IDENTITY_FORMAT: u32 = 2;
 /// The maximum number of retained nonces; the oldest is dropped first. The cluster remembers one start of a store: the
 /// last announced one or, where gossip was interrupted, one of the few before it.
-pub const STARTS_MAX: usize = 256;
+pub(crate) const STARTS_MAX: usize = 256;
 
 /// The earlier format, without nonces. A file in this format is still read, and then replaced by one in the present
 /// format.

@@ -9,7 +9,7 @@ use thiserror::Error;
 /// The maximum number of entity tags in one `If-Match` or `If-None-Match`, over all its header lines.
 pub const ETAGS_MAX: usize = 64;
 /// Longest opaque part of an entity tag that is accepted, in bytes.
-pub const ETAG_BYTES_MAX: usize = 128;
+pub(crate) const ETAG_BYTES_MAX: usize = 128;
 
 /// The strong entity tag of a stored value: the number of the write, and a checksum of the content.
 ///

@@ -13,7 +13,7 @@ use ringway_member::Nonce;
 use crate::identity::{DirectoryLock, IdentityError, read_owner, read_starts, write_durably};
 
 /// The file with the nonces of the refused starts, one on each line.
-pub const READMISSION_FILE: &str = "readmitted";
+pub(crate) const READMISSION_FILE: &str = "readmitted";
 
 /// The number of last starts whose refusals are overridden. The cluster remembers the last announced start or, where
 /// gossip was interrupted, one of the few before it.

@@ -12,9 +12,9 @@ use ringway_topology::{Epoch, Owner, Partition};
 use crate::types::{Ballot, Claim, CopyTag, Entry, Position};
 
 /// The maximum number of entries in one append.
-pub const APPEND_ENTRIES_MAX: usize = 256;
+pub(crate) const APPEND_ENTRIES_MAX: usize = 256;
 /// The maximum number of bytes of entries in one append. A single larger entry is sent alone.
-pub const APPEND_BYTES_MAX: usize = 1 << 20;
+pub(crate) const APPEND_BYTES_MAX: usize = 1 << 20;
 
 /// A message with its sender and receiver.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -28,11 +28,11 @@ pub const BATCH_MESSAGES_MAX: usize = 8_192;
 /// The maximum number of entries in one message.
 pub const ENTRIES_MAX: usize = 4_096;
 /// The maximum number of positions a fetch may offer.
-pub const POSITIONS_MAX: usize = 4_096;
+pub(crate) const POSITIONS_MAX: usize = 4_096;
 /// The maximum size of one entry's payload, in bytes.
 pub const PAYLOAD_BYTES_MAX: usize = 8 << 20;
 /// The maximum length of the reason why a copy failed, in bytes. A longer reason is cut.
-pub const WHY_BYTES_MAX: usize = 512;
+pub(crate) const WHY_BYTES_MAX: usize = 512;
 /// The maximum size of a [`Head`], in bytes.
 pub const HEAD_BYTES_MAX: usize = 1 + 64 + 2 * (64 + 16);
 

@@ -59,7 +59,7 @@ pub struct Ledger {
 impl Claim {
     /// The claim that follows this one.
     #[must_use]
-    pub fn passed_to(self, owner: StoreId) -> Self {
+    pub(crate) fn passed_to(self, owner: StoreId) -> Self {
         Self { epoch: Epoch(self.epoch.0 + 1), owner }
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::rows::Key;
 
 /// How long it is remembered that the directory does not know a key. The customer may be signing up.
-pub const UNLISTED_TIME: Duration = Duration::from_secs(3);
+pub(crate) const UNLISTED_TIME: Duration = Duration::from_secs(3);
 /// Pause before a question that got no answer is asked again.
 pub const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Memory that an entry takes beside its key, with the free slots of its map.

@@ -49,7 +49,7 @@ pub struct Move {
 }
 
 /// Longest [`Move::limit`].
-pub const HOLD_MAX: Duration = Duration::from_secs(3_600);
+pub(crate) const HOLD_MAX: Duration = Duration::from_secs(3_600);
 
 const HOLD: &str = "hold";
 

@@ -47,9 +47,9 @@ texts! {
 }
 
 /// A member must not consider a node dead when both have been healthy for this long.
-pub const DEATH_GRACE: Duration = Duration::from_secs(5);
+pub(crate) const DEATH_GRACE: Duration = Duration::from_secs(5);
 /// All healthy members must know that a node is dead when it has been away for this long.
-pub const DEATH_KNOWN_WITHIN: Duration = Duration::from_secs(15);
+pub(crate) const DEATH_KNOWN_WITHIN: Duration = Duration::from_secs(15);
 
 /// A node whose disk has been full for this long must have handed over its partitions, if other owners have free space.
 pub const HANDED_OVER_WITHIN: Duration = Duration::from_secs(5);
@@ -162,7 +162,7 @@ impl Checkers {
     }
 
     /// The decided claims of a partition, ascending.
-    pub fn claims_of(&self, partition: Partition) -> impl DoubleEndedIterator<Item = &Arc<Claim>> {
+    pub(crate) fn claims_of(&self, partition: Partition) -> impl DoubleEndedIterator<Item = &Arc<Claim>> {
         self.claims.range((partition, Epoch(0))..=(partition, Epoch(u64::MAX))).map(|(_, claim)| claim)
     }
 
@@ -243,7 +243,7 @@ impl Checkers {
 
     /// Checks a write that a primary refused because of its full disk, although a majority of the owners had free
     /// space. At that time, the disk must not have been full for longer than [`HANDED_OVER_WITHIN`].
-    pub fn refused_for_space(&mut self, now: Duration, full_for: Duration, owners: &str) {
+    pub(crate) fn refused_for_space(&mut self, now: Duration, full_for: Duration, owners: &str) {
         if full_for > HANDED_OVER_WITHIN {
             let what = format!(
                 "the disk of the primary has been full for {full_for:?}, and it still leads {owners}"
@@ -254,7 +254,7 @@ impl Checkers {
 
     /// Checks whether a member may consider a node dead. `healthy_since`: the time since which both of them have been
     /// healthy.
-    pub fn check_false_death(
+    pub(crate) fn check_false_death(
         &mut self,
         at: Duration,
         observer: ProcessIndex,
@@ -272,7 +272,7 @@ impl Checkers {
 
     /// Checks a node that has been away since `since`. `unaware`: the healthy members whose maps do not show the node
     /// as dead.
-    pub fn check_death_known(
+    pub(crate) fn check_death_known(
         &mut self,
         at: Duration,
         subject: ProcessIndex,
@@ -289,7 +289,13 @@ impl Checkers {
     }
 
     /// Checks a partition that has not been served since `since`, although one of its owners reaches a majority of them.
-    pub fn check_unserved(&mut self, at: Duration, partition: Partition, since: Duration, max: Duration) {
+    pub(crate) fn check_unserved(
+        &mut self,
+        at: Duration,
+        partition: Partition,
+        since: Duration,
+        max: Duration,
+    ) {
         if at > since + max {
             let newest = self.claims_of(partition).next_back().map(|claim| show_claim(claim));
             let what = format!(
@@ -302,7 +308,7 @@ impl Checkers {
     }
 
     /// Checks a size against its maximum.
-    pub fn check_bound(&mut self, at: Duration, index: ProcessIndex, what: &str, size: u64, max: u64) {
+    pub(crate) fn check_bound(&mut self, at: Duration, index: ProcessIndex, what: &str, size: u64, max: u64) {
         if size > max {
             self.violated(at, Rule::Overflow, format!("member {index}: {what}: {size} of at most {max}"));
         }
@@ -318,7 +324,7 @@ impl Checkers {
 
     /// The highest seq whose acknowledgement clients had received at a given time.
     #[must_use]
-    pub fn acknowledged_by(&self, partition: Partition, at: Duration) -> u64 {
+    pub(crate) fn acknowledged_by(&self, partition: Partition, at: Duration) -> u64 {
         let Some(log) = self.logs.get(&partition) else { return 0 };
         let until = log.acknowledged.partition_point(|(heard, _)| *heard <= at);
         until.checked_sub(1).and_then(|last| log.acknowledged.get(last)).map_or(0, |(_, seq)| *seq)
@@ -394,7 +400,13 @@ impl Checkers {
 
     /// Checks a read in a client's session that returned the state at `seen`. `newer`: the state that the session had
     /// read before, if that state is newer.
-    pub fn session_read(&mut self, at: Duration, owner: &Owner, seen: Position, newer: Option<Position>) {
+    pub(crate) fn session_read(
+        &mut self,
+        at: Duration,
+        owner: &Owner,
+        seen: Position,
+        newer: Option<Position>,
+    ) {
         if let Some(newer) = newer {
             let (seen, newer) = (at_position(seen), at_position(newer));
             let what = format!("{} answered at {seen} a session that had seen {newer}", show(owner));
@@ -419,7 +431,7 @@ impl Checkers {
     }
 
     /// Records the outcome of a write in the history of its key.
-    pub fn write_ended(&mut self, partition: Partition, key: Key, value: Value, fate: Fate) {
+    pub(crate) fn write_ended(&mut self, partition: Partition, key: Key, value: Value, fate: Fate) {
         self.history(partition, key).write_ended(value, fate);
     }
 }
@@ -466,20 +478,20 @@ pub fn show(owner: &Owner) -> String {
 
 /// `3.14`.
 #[must_use]
-pub fn at_position(position: Position) -> String {
+pub(crate) fn at_position(position: Position) -> String {
     format!("{}.{}", position.epoch, position.seq)
 }
 
 /// `p0 e3 [n1 n2 n0] end 2.14`.
 #[must_use]
-pub fn show_claim(claim: &Claim) -> String {
+pub(crate) fn show_claim(claim: &Claim) -> String {
     let owners: Vec<String> = claim.owners.iter().map(show).collect();
     format!("p{} e{} [{}] end {}", claim.partition, claim.epoch, owners.join(" "), at_position(claim.end))
 }
 
 /// `3.14 request 7 of a5`, with the router's id in hexadecimal.
 #[must_use]
-pub fn show_entry(entry: &Entry) -> String {
+pub(crate) fn show_entry(entry: &Entry) -> String {
     let what = match &entry.op {
         Op::Empty => "empty".to_owned(),
         Op::Write { request: Some(id), .. } => format!("request {} of {:x}", id.counter, id.router),

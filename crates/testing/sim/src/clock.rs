@@ -37,7 +37,7 @@ impl Clock {
     }
 
     /// Records that the machine was frozen for this long. The clock continues from where it stopped.
-    pub fn freeze_for(&mut self, time: Duration) {
+    pub(crate) fn freeze_for(&mut self, time: Duration) {
         self.since += time;
     }
 

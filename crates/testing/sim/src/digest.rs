@@ -20,7 +20,7 @@ impl Digest {
     }
 
     /// Mixes in a text. The digest does not depend on how formatting splits the text.
-    pub fn mix_text(&mut self, text: fmt::Arguments<'_>) {
+    pub(crate) fn mix_text(&mut self, text: fmt::Arguments<'_>) {
         // Writing to the digest cannot fail.
         let _ = fmt::write(self, text);
         self.mix(0);

@@ -97,7 +97,7 @@ impl Disk {
     ///
     /// # Errors
     /// [`Breach`]: a batch holds a change that the contract forbids.
-    pub fn crash_keeping(&mut self, batches: usize) -> Result<Vec<AppliedEntry>, Breach> {
+    pub(crate) fn crash_keeping(&mut self, batches: usize) -> Result<Vec<AppliedEntry>, Breach> {
         let surviving = batches.min(self.volatile_batches.len());
         let unseen = self.sync(surviving)?;
         self.volatile_batches.clear();
@@ -109,7 +109,7 @@ impl Disk {
 
     /// Number of batches that a crash may lose.
     #[must_use]
-    pub fn at_risk(&self) -> usize {
+    pub(crate) fn at_risk(&self) -> usize {
         self.volatile_batches.len()
     }
 
@@ -132,12 +132,12 @@ impl Disk {
     }
 
     /// Stores a complete, durable copy that is not adopted yet.
-    pub fn build_aside(&mut self, partition: Partition, tag: CopyTag, aside: Aside) {
+    pub(crate) fn build_aside(&mut self, partition: Partition, tag: CopyTag, aside: Aside) {
         self.asides.insert((partition, tag), aside);
     }
 
     /// Discards a copy that is not adopted yet, unless a queued batch adopts it.
-    pub fn discard_aside(&mut self, partition: Partition, tag: &CopyTag) {
+    pub(crate) fn discard_aside(&mut self, partition: Partition, tag: &CopyTag) {
         let adopted =
             self.volatile_batches.iter().flat_map(|batch| &batch.ops).any(
                 |op| matches!(op, ringway_ownership::DiskOp::Adopt { tag: wanted, .. } if wanted == tag),

@@ -66,7 +66,7 @@ pub struct Outcome {
 
 /// Runs one schedule.
 #[must_use]
-pub fn explore(options: ExploreOptions) -> Outcome {
+pub(crate) fn explore(options: ExploreOptions) -> Outcome {
     explore_with_timeline(options).0
 }
 

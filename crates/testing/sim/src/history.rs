@@ -31,13 +31,13 @@ pub struct KeyHistory {
 
 impl KeyHistory {
     /// A write began. No other write may have the same value.
-    pub fn write_began(&mut self, value: Value, at: Duration) {
+    pub(crate) fn write_began(&mut self, value: Value, at: Duration) {
         let action = Action::Write { value: number(value), expects: None };
         self.writes.insert(value, Op { action, invoked: nanos(at), answered: UNANSWERED });
     }
 
     /// A write ended.
-    pub fn write_ended(&mut self, value: Value, fate: Fate) {
+    pub(crate) fn write_ended(&mut self, value: Value, fate: Fate) {
         let Some(write) = self.writes.get_mut(&value) else { return };
         match fate {
             Fate::Acknowledged(at) => write.answered = nanos(at),

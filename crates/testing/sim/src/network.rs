@@ -97,7 +97,7 @@ impl Network {
     }
 
     /// Cuts every link from `from` to `to`; the opposite direction still works.
-    pub fn cut_one_way(&mut self, from: &[ProcessIndex], to: &[ProcessIndex]) {
+    pub(crate) fn cut_one_way(&mut self, from: &[ProcessIndex], to: &[ProcessIndex]) {
         let pairs = from.iter().flat_map(|from| to.iter().map(move |to| (*from, *to)));
         self.cut.extend(pairs.filter(|(from, to)| from != to));
     }

@@ -66,7 +66,7 @@ pub enum Input {
 impl Input {
     /// Whether this input arrives over the network.
     #[must_use]
-    pub fn is_from_network(&self) -> bool {
+    pub(crate) fn is_from_network(&self) -> bool {
         matches!(self, Self::Message(_) | Self::Packet { .. } | Self::Ask(_))
     }
 }
@@ -267,7 +267,7 @@ impl Node {
     }
 
     /// Replaces the disk by an empty one.
-    pub fn replace_disk(&mut self) {
+    pub(crate) fn replace_disk(&mut self) {
         self.disks_lost += 1;
         self.early_crashes = 0;
         self.owner.store = store_id(self.index, self.disks_lost);
@@ -277,13 +277,13 @@ impl Node {
 
     /// Whether an input must wait: a paused process handles nothing, a slow one nothing from the network.
     #[must_use]
-    pub fn must_defer(&self, input: &Input) -> bool {
+    pub(crate) fn must_defer(&self, input: &Input) -> bool {
         self.paused || self.slow && input.is_from_network()
     }
 
     /// Queues an input for later. Returns `false` when the inbox is full. Timers are not queued, because they are
     /// checked again anyway.
-    pub fn defer(&mut self, input: Input, max: usize) -> bool {
+    pub(crate) fn defer(&mut self, input: Input, max: usize) -> bool {
         let is_full = input.is_from_network() && self.backlog.len() >= max;
         if !is_full && !matches!(input, Input::Timer) {
             self.backlog.push_back(input);
@@ -293,13 +293,13 @@ impl Node {
 
     /// Number of queued inputs from the network.
     #[must_use]
-    pub fn backlog_size(&self) -> usize {
+    pub(crate) fn backlog_size(&self) -> usize {
         self.backlog.iter().filter(|input| input.is_from_network()).count()
     }
 
     /// Whether the process runs and is not paused.
     #[must_use]
-    pub fn is_awake(&self) -> bool {
+    pub(crate) fn is_awake(&self) -> bool {
         self.engine.is_some() && !self.paused
     }
 

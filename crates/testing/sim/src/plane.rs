@@ -145,7 +145,7 @@ impl NodeLoads for NoLoads {
 
 /// Options of a node's plane for its next start. On the first start, the accepted bootstrap list is stored in
 /// `retained`.
-pub fn node_plane_options(
+pub(crate) fn node_plane_options(
     cluster: &ClusterOptions,
     owner: &Owner,
     member_address: MemberAddress,
@@ -181,7 +181,7 @@ pub fn node_plane_options(
 
 /// Options of a router's plane for its next start.
 #[must_use]
-pub fn router_plane_options(
+pub(crate) fn router_plane_options(
     cluster: &ClusterOptions,
     index: ProcessIndex,
     generation: u64,

@@ -20,7 +20,7 @@ impl Rng {
     }
 
     /// The next 64 bits.
-    pub fn next_u64(&mut self) -> u64 {
+    pub(crate) fn next_u64(&mut self) -> u64 {
         self.0.bits()
     }
 
@@ -52,7 +52,7 @@ impl Rng {
     }
 
     /// A random element, each as often as its weight says; `None` when all weights are 0.
-    pub fn pick_weighted<T: Copy>(&mut self, among: &[T], weights: &[u32]) -> Option<T> {
+    pub(crate) fn pick_weighted<T: Copy>(&mut self, among: &[T], weights: &[u32]) -> Option<T> {
         let all = among.iter().zip(weights);
         let choices: Vec<T> =
             all.flat_map(|(it, weight)| std::iter::repeat_n(*it, *weight as usize)).collect();

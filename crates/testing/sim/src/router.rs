@@ -218,7 +218,7 @@ impl Router {
     }
 
     /// A client starts this operation. `has_request_id`: a write gets a request id, so that it can be repeated safely.
-    pub fn begin_with(
+    pub(crate) fn begin_with(
         &mut self,
         now: Duration,
         checkers: &mut Checkers,
@@ -293,7 +293,7 @@ impl Router {
     }
 
     /// Handles an attempt for which no owner is known.
-    pub fn retry_without_owner(
+    pub(crate) fn retry_without_owner(
         &mut self,
         now: Duration,
         timeouts: &RouterTimeouts,

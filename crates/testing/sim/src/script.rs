@@ -107,7 +107,7 @@ impl Script {
     }
 
     /// Drops all messages that are held back, and stops holding back.
-    pub fn clear_held(&mut self) {
+    pub(crate) fn clear_held(&mut self) {
         self.world.held_links.clear();
         self.world.held.clear();
     }
@@ -128,7 +128,7 @@ impl Script {
     }
 
     /// Delivers the newest held message that matches, and drops the others that match.
-    pub fn deliver_last(&mut self, wanted: impl Fn(&Envelope) -> bool) {
+    pub(crate) fn deliver_last(&mut self, wanted: impl Fn(&Envelope) -> bool) {
         let newest = self.world.held.iter().rposition(&wanted).map(|at| self.world.held.remove(at));
         self.drop_held(wanted);
         if let Some(envelope) = newest
@@ -144,7 +144,7 @@ impl Script {
     }
 
     /// Like [`Self::await_held`], while held messages that match `wanted` are delivered.
-    pub fn deliver_until(
+    pub(crate) fn deliver_until(
         &mut self,
         limit: Duration,
         wanted: impl Fn(&Envelope) -> bool,
@@ -159,7 +159,7 @@ impl Script {
     }
 
     /// Runs until this epoch is decided. Returns whether it was.
-    pub fn await_epoch(&mut self, epoch: u64, limit: Duration) -> bool {
+    pub(crate) fn await_epoch(&mut self, epoch: u64, limit: Duration) -> bool {
         let end = self.world.now + limit;
         let decided = |script: &Self| script.epoch() >= epoch;
         while self.world.now < end && !decided(self) {
@@ -169,7 +169,7 @@ impl Script {
     }
 
     /// Runs until another write is acknowledged. Returns whether one was.
-    pub fn await_acknowledged(&mut self, limit: Duration) -> bool {
+    pub(crate) fn await_acknowledged(&mut self, limit: Duration) -> bool {
         let (end, before) = (self.world.now + limit, self.world.checkers.acknowledged);
         while self.world.now < end && self.world.checkers.acknowledged == before {
             self.run(ms(1));
@@ -191,7 +191,7 @@ impl Script {
     }
 
     /// Drops those held messages that match. Returns how many there were.
-    pub fn drop_held(&mut self, unwanted: impl Fn(&Envelope) -> bool) -> usize {
+    pub(crate) fn drop_held(&mut self, unwanted: impl Fn(&Envelope) -> bool) -> usize {
         let before = self.world.held.len();
         self.world.held.retain(|envelope| !unwanted(envelope));
         before - self.world.held.len()
@@ -246,7 +246,7 @@ impl Script {
     }
 
     /// Kills a process and replaces its disk by an empty one.
-    pub fn lose_disk(&mut self, index: ProcessIndex) {
+    pub(crate) fn lose_disk(&mut self, index: ProcessIndex) {
         self.world.crash(index, None);
         self.world.nodes[index].replace_disk();
     }
@@ -257,7 +257,7 @@ impl Script {
     }
 
     /// Sends all nodes this desired owner list. All running nodes are eligible.
-    pub fn set_desired_owners(&mut self, owners: &[ProcessIndex]) {
+    pub(crate) fn set_desired_owners(&mut self, owners: &[ProcessIndex]) {
         let owner = |index: &ProcessIndex| self.world.nodes[*index].owner.clone();
         let owners: Arc<[Owner]> = owners.iter().map(owner).collect();
         let eligible: BTreeSet<Owner> =
@@ -271,7 +271,7 @@ impl Script {
 
     /// Ends the script, and checks that these nodes own the partition and everything has settled.
     #[must_use]
-    pub fn end_at_rest(mut self, owners: &[ProcessIndex]) -> Option<Violation> {
+    pub(crate) fn end_at_rest(mut self, owners: &[ProcessIndex]) -> Option<Violation> {
         let owners: Vec<Owner> = owners.iter().map(|index| self.world.nodes[*index].owner.clone()).collect();
         let unsettled = self.world.ownership_mismatch(P, &owners).or_else(|| self.world.unsettled(P));
         if let Some(what) = unsettled {

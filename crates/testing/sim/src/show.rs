@@ -6,7 +6,7 @@ use crate::checkers::{at_position, show, show_claim};
 
 /// A message with its sender and receiver: `n1 → n2 append e3 2.14 +2 → 3.16 commit 2.13`.
 #[must_use]
-pub fn show_message(envelope: &Envelope) -> String {
+pub(crate) fn show_message(envelope: &Envelope) -> String {
     format!("{} → {} {}", show(&envelope.from), show(&envelope.to), message_text(&envelope.message))
 }
 

@@ -31,7 +31,7 @@ impl Timeline {
 
     /// Adds an event of one member. If the previous line has the same text, the member is added to that line, which
     /// keeps its time.
-    pub fn add_grouped(&mut self, at: Duration, what: &'static str, index: usize) {
+    pub(crate) fn add_grouped(&mut self, at: Duration, what: &'static str, index: usize) {
         let mut members = match self.grouped.take().filter(|(before, _)| *before == what) {
             Some((_, members)) => {
                 self.lines.pop();

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Lines that a tape keeps: enough to see what led to a violation.
-pub const TAPE_LINES_MAX: usize = 40;
+pub(crate) const TAPE_LINES_MAX: usize = 40;
 
 /// The destination of a run's trace. It does not influence the run.
 #[derive(Clone, Default)]
@@ -22,7 +22,7 @@ pub enum Trace {
 impl Trace {
     /// [`Self::Aloud`] or [`Self::Off`].
     #[must_use]
-    pub fn aloud(wanted: bool) -> Self {
+    pub(crate) fn aloud(wanted: bool) -> Self {
         if wanted { Self::Aloud } else { Self::Off }
     }
 

@@ -25,9 +25,9 @@ use crate::ownership::{Claim, Position};
 
 /// Bytes of a claim's record without its owners: the key with five digits and its length, two bytes each for the
 /// version and the value's length, the format, the end and the count. Epochs and seqs above 127 add a byte or two.
-pub const CLAIM_BYTES: usize = 20;
+pub(crate) const CLAIM_BYTES: usize = 20;
 /// Bytes of an owner in a claim without the node id.
-pub const OWNER_BYTES: usize = 17;
+pub(crate) const OWNER_BYTES: usize = 17;
 
 /// The approximate size of a claim in gossip, for a number of owners whose node ids have `name_bytes` bytes.
 #[must_use]
@@ -36,7 +36,7 @@ pub const fn bytes_of(owners: usize, name_bytes: usize) -> usize {
 }
 
 /// The prefix of the keys of claims.
-pub const CLAIM_KEY_PREFIX: &str = "claim/";
+pub(crate) const CLAIM_KEY_PREFIX: &str = "claim/";
 
 /// The key of a partition's claim: `claim/<partition>`.
 #[must_use]

@@ -62,7 +62,7 @@ impl KeptKeys {
 
     /// The key with which this member would seal after a restart.
     #[must_use]
-    pub fn seals_with(&self) -> Option<KeyMark> {
+    pub(crate) fn seals_with(&self) -> Option<KeyMark> {
         self.marks.first().copied()
     }
 }

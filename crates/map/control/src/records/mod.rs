@@ -70,13 +70,13 @@ pub use store::{
 };
 
 /// The prefix of the keys of node records.
-pub const NODE_KEY_PREFIX: &str = "node/";
+pub(crate) const NODE_KEY_PREFIX: &str = "node/";
 /// The prefix of the keys of member records.
-pub const MEMBER_KEY_PREFIX: &str = "member/";
+pub(crate) const MEMBER_KEY_PREFIX: &str = "member/";
 /// Longest software version a member may announce, in bytes; a longer one is cut when encoded.
-pub const VERSION_TEXT_BYTES_MAX: usize = 64;
+pub(crate) const VERSION_TEXT_BYTES_MAX: usize = 64;
 /// Bits of a record version below the generation: a member may change a record 2^20 times in one generation.
-pub const COUNTER_BITS: u32 = 20;
+pub(crate) const COUNTER_BITS: u32 = 20;
 
 /// The format byte of every kind of record.
 const FORMAT: u8 = 1;

@@ -36,7 +36,7 @@ pub struct Announcement {
 impl Announcement {
     /// Whether another directory has taken this server's name later. Its values are then the valid ones.
     #[must_use]
-    pub fn is_replaced_by(&self, other: &Self) -> bool {
+    pub(crate) fn is_replaced_by(&self, other: &Self) -> bool {
         other.id == self.id && other.name_turn > self.name_turn
     }
 }

@@ -77,7 +77,7 @@ impl StoreRecord {
 
     /// The record's key: `store/<name>`.
     #[must_use]
-    pub fn record_key(&self) -> String {
+    pub(crate) fn record_key(&self) -> String {
         format!("{STORE_KEY_PREFIX}{}", self.name)
     }
 }

@@ -229,12 +229,6 @@ impl Placement {
         self.lists = None;
     }
 
-    /// Bytes stored to speed up the next update.
-    #[must_use]
-    pub fn shortlist_bytes(&self) -> usize {
-        self.lists.as_ref().map_or(0, Shortlists::bytes)
-    }
-
     fn check_invariants(&self) {
         debug_assert_eq!(self.owners.len(), self.params.partitions.get() as usize * self.shares.copies);
         debug_assert!(

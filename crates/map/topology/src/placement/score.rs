@@ -101,7 +101,8 @@ mod tests {
         assert_eq!(raw_cost(0), 64 << COST_FRACTION_BITS);
         assert_eq!(raw_cost(1 << 63), 1 << COST_FRACTION_BITS);
         assert!(
-            weighted_cost(scored, inverse(Weight::MAX_WEIGHT)) < weighted_cost(scored, inverse(Weight::ONE))
+            weighted_cost(scored, inverse(Weight::new(Weight::MAX).unwrap()))
+                < weighted_cost(scored, inverse(Weight::ONE))
         );
     }
 

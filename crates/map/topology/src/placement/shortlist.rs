@@ -186,10 +186,6 @@ impl Shortlists {
         }
     }
 
-    pub(super) fn bytes(&self) -> usize {
-        size_of_val(&*self.costs) + size_of_val(&*self.nodes) + size_of_val(&*self.lens)
-    }
-
     #[inline]
     fn entries(&self, partition: usize, group: usize) -> (Range<usize>, usize) {
         let ZoneGroup { depth, offset, .. } = self.groups[group];

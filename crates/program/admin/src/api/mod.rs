@@ -104,7 +104,7 @@ pub struct WaitingView {
 
 impl WaitingView {
     /// [`Self::why`] while an operator has paused the moves.
-    pub const PAUSED: &str = "paused";
+    pub(crate) const PAUSED: &str = "paused";
 
     /// Whether the partitions wait only for `ringway resume`.
     #[must_use]

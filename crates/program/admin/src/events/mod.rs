@@ -22,7 +22,7 @@ use crate::text;
 
 /// Largest number of events of each kind that are kept. A gap in the event numbers tells a reader that older events
 /// were dropped. The number of kinds is bounded, because the kinds are constants of this program.
-pub const EVENTS_OF_A_KIND_MAX: usize = 1_024;
+pub(crate) const EVENTS_OF_A_KIND_MAX: usize = 1_024;
 
 /// One event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,7 +109,7 @@ impl EventLog {
 
     /// Adds events that happened to many partitions between two times, in milliseconds since 1970. `counts` has the
     /// number of partitions for each node that gained some.
-    pub fn add_group(
+    pub(crate) fn add_group(
         &self,
         kind: &'static str,
         between: (u64, u64),
@@ -154,7 +154,7 @@ pub fn follow(member: &Member, log: EventLog) {
 }
 
 /// Adds the events of listed backends to the log.
-pub fn follow_backends(backends: &Backends, log: EventLog) {
+pub(crate) fn follow_backends(backends: &Backends, log: EventLog) {
     tokio::spawn(log_orders(backends.views(), log.clone()));
     tokio::spawn(log_each(backends.events_since_start(), log, backend_event));
 }

@@ -24,12 +24,12 @@ pub(crate) use recorder::{ReadResponse, Recorder};
 pub use ringway_linearizability::{Action, Content, Op, UNANSWERED, ViolationKind};
 
 /// Maximum number of violations that are described. All violations are counted.
-pub const VIOLATIONS_KEPT: usize = 100;
+pub(crate) const VIOLATIONS_KEPT: usize = 100;
 /// Maximum number of operations of a window that are shown with a violation.
 const HISTORY_KEPT: usize = 24;
 /// Maximum number of operations that may wait for the check, about 100 MB. Further ones are not checked, and the audit
 /// is reported as incomplete.
-pub const BACKLOG_OPS_MAX: usize = 4_000_000;
+pub(crate) const BACKLOG_OPS_MAX: usize = 4_000_000;
 
 /// The result of the audit.
 #[derive(Debug, Clone, Default, Serialize)]

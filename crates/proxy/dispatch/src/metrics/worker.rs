@@ -41,7 +41,7 @@ pub use ringway_net::counters::UpstreamConnectionGuard;
 /// Maximum number of nodes in use with their own series. Further ones count under `other`.
 pub const NODES_LABELLED_MAX: usize = 4_096;
 /// Maximum number of distinct reasons per counter. There are far fewer.
-pub const REASONS_LABELLED_MAX: usize = 64;
+pub(crate) const REASONS_LABELLED_MAX: usize = 64;
 
 /// The only reason for an ejection: consecutive failures.
 pub(crate) const EJECTED_FAILING: &str = "consecutive_failures";
@@ -381,7 +381,7 @@ impl WorkerMetrics {
     }
 
     /// Counts a retry that was not made because the retry budget was empty.
-    pub fn retry_budget_denied(&self) {
+    pub(crate) fn retry_budget_denied(&self) {
         self.cells.retry_budget_denied.increment();
     }
 

@@ -127,12 +127,6 @@ impl UpstreamTls {
         self.options.identity.is_some()
     }
 
-    /// Whether `other` has the same options and files. The contents of the files may differ.
-    #[must_use]
-    pub fn has_files_of(&self, other: &Self) -> bool {
-        self.options == other.options
-    }
-
     /// The settings for handshakes with one node. `host`: the host name by which the node is listed, if any.
     #[must_use]
     pub fn to_node(&self, id: &str, host: Option<&str>, ip: IpAddr) -> NodeTls {

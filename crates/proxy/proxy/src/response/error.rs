@@ -59,7 +59,7 @@ impl<'a> Problem<'a> {
 
     /// The response for a gRPC client: HTTP 200 whose only header section is the trailers.
     #[must_use]
-    pub fn grpc_response(&self, pseudonym: &str) -> Response<Body> {
+    pub(crate) fn grpc_response(&self, pseudonym: &str) -> Response<Body> {
         let mut response = Response::new(Body::empty());
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));

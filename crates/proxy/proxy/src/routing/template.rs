@@ -16,7 +16,7 @@ use crate::routing::pattern::{Pattern, PatternError};
 use crate::routing::percent::leniently_decoded;
 
 /// Maximum number of segments in a path template.
-pub const SEGMENTS_MAX: usize = 32;
+pub(crate) const SEGMENTS_MAX: usize = 32;
 
 /// Stands for a client's text in an example of a path.
 pub(crate) const ANY_SEGMENT: &str = "ANY";

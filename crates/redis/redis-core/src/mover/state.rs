@@ -30,7 +30,7 @@ impl MoveOptions {
     /// The same as the default of `hold.time`.
     pub const HOLD_MAX_DEFAULT: Duration = Duration::from_secs(10);
     /// The least and the greatest [`Self::hold_max`].
-    pub const HOLD_MAX_RANGE: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(60)];
+    pub(crate) const HOLD_MAX_RANGE: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(60)];
 
     /// Whether the operator has given up the keys that no client finds. A cache may lose any key.
     pub(crate) fn gives_up_hidden_keys(self) -> bool {

@@ -95,7 +95,7 @@ impl ExportFrame {
     }
 
     /// Appends the frame as bytes.
-    pub fn encode_to(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode_to(&self, out: &mut Vec<u8>) {
         out.push(VERSION);
         match self {
             Self::Start { base, clock } => {

@@ -129,14 +129,14 @@ const S: fn(u64) -> Duration = Duration::from_secs;
 const MS: fn(u64) -> Duration = Duration::from_millis;
 
 /// Smallest number of nodes in any scenario: the number of copies.
-pub const NODES_MIN: usize = 3;
+pub(crate) const NODES_MIN: usize = 3;
 /// Largest number of nodes in any scenario. Larger clusters take too long per virtual second for interactive use.
 pub const NODES_MAX: usize = 64;
 /// Messages that a socket buffer holds, roughly.
 const INBOX_MAX: usize = 1_024;
 /// Longest time in which the cluster must settle. It is long enough for a node to be replaced and then to return, so
 /// that its partitions move twice.
-pub const CONVERGES_WITHIN: Duration = Duration::from_secs(60);
+pub(crate) const CONVERGES_WITHIN: Duration = Duration::from_secs(60);
 
 /// A healthy LAN.
 fn fair() -> NetworkConditions {
@@ -180,7 +180,7 @@ impl ClusterScenario {
 
     /// Number of nodes that form the cluster.
     #[must_use]
-    pub fn founders_of(&self, nodes: usize) -> usize {
+    pub(crate) fn founders_of(&self, nodes: usize) -> usize {
         match self.founders {
             Founders::AllBut(joiners) => nodes - joiners.min(nodes),
             Founders::Exactly(founders) => founders.min(nodes),

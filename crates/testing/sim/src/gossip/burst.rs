@@ -30,7 +30,7 @@ pub struct Burst {
 
 impl Burst {
     /// 512 claims in a healthy group.
-    pub const HEALTHY: Self = Self { claims: 512, lost_percent: 0, gone_percent: 0 };
+    pub(crate) const HEALTHY: Self = Self { claims: 512, lost_percent: 0, gone_percent: 0 };
 
     /// The scenario that plays this burst.
     #[must_use]

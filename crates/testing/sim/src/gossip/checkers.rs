@@ -94,7 +94,7 @@ impl MembershipCheckers {
     }
 
     /// Allows more time than a healthy network needs until all members know of a recovery.
-    pub fn allow_recovery_delay(&mut self, by: Duration) {
+    pub(crate) fn allow_recovery_delay(&mut self, by: Duration) {
         self.recovery_delay = by;
     }
 
@@ -111,7 +111,7 @@ impl MembershipCheckers {
     }
 
     /// Records that a fault of a member begins.
-    pub fn fault_began(&mut self, at: Duration, index: MemberIndex) {
+    pub(crate) fn fault_began(&mut self, at: Duration, index: MemberIndex) {
         let health = &mut self.health[index as usize];
         if health.fault_count == 0 {
             health.faulty_since = at;
@@ -120,7 +120,7 @@ impl MembershipCheckers {
     }
 
     /// Records that a fault of a member ends.
-    pub fn fault_ended(&mut self, at: Duration, index: MemberIndex) {
+    pub(crate) fn fault_ended(&mut self, at: Duration, index: MemberIndex) {
         let health = &mut self.health[index as usize];
         health.fault_count -= 1;
         health.healthy_since = at;
@@ -133,7 +133,7 @@ impl MembershipCheckers {
     }
 
     /// Records that the cut of a member ends.
-    pub fn reconnected(&mut self, at: Duration, index: MemberIndex) {
+    pub(crate) fn reconnected(&mut self, at: Duration, index: MemberIndex) {
         self.fault_ended(at, index);
         self.health[index as usize].cut_off_until = at + GRACE;
     }
@@ -145,7 +145,7 @@ impl MembershipCheckers {
     }
 
     /// Checks a report of a member. *Rule*: [`MembershipRule::FalseDeath`].
-    pub fn on_note(&mut self, at: Duration, observer: MemberIndex, note: Note) {
+    pub(crate) fn on_note(&mut self, at: Duration, observer: MemberIndex, note: Note) {
         let (subject, grace) = match note {
             Note::Dead(subject) => (subject, GRACE),
             Note::Expired(subject) => (subject, VERDICT_GRACE),
@@ -167,7 +167,7 @@ impl MembershipCheckers {
 
     /// Checks what an observer believes about a member that died with the restart count `generation`. Must be called
     /// once the time limit for learning of the death has passed. *Rule*: [`MembershipRule::Untold`].
-    pub fn check_crash_known(
+    pub(crate) fn check_crash_known(
         &mut self,
         at: Duration,
         observer: MemberIndex,
@@ -188,7 +188,7 @@ impl MembershipCheckers {
 
     /// Checks a finished run in which no running member may be declared dead, with or without a fault. `declared`
     /// counts how often that happened. *Rule*: [`MembershipRule::FalseDeath`].
-    pub fn check_spared(&mut self, at: Duration, declared: f64) {
+    pub(crate) fn check_spared(&mut self, at: Duration, declared: f64) {
         if declared > 0.0 {
             let what = format!("running members were considered dead {declared} times, which is forbidden");
             self.violated(MembershipRule::FalseDeath, at, what);
@@ -198,7 +198,7 @@ impl MembershipCheckers {
     /// Checks whether the members agree. Must be called once the time limit for agreement has passed. `wrong` has the
     /// numbers of wrong pairs, and `states` is the number of different states among running members. *Rule*:
     /// [`MembershipRule::Disagreement`].
-    pub fn agreement(&mut self, at: Duration, wrong: (u64, u64), states: usize) {
+    pub(crate) fn agreement(&mut self, at: Duration, wrong: (u64, u64), states: usize) {
         if wrong != (0, 0) || states > 1 {
             let (missing, ghosts) = wrong;
             let what = format!(
@@ -210,14 +210,21 @@ impl MembershipCheckers {
     }
 
     /// Checks a size against its maximum. *Rule*: [`MembershipRule::Overflow`].
-    pub fn check_bound(&mut self, at: Duration, index: MemberIndex, what: &str, size: usize, max: usize) {
+    pub(crate) fn check_bound(
+        &mut self,
+        at: Duration,
+        index: MemberIndex,
+        what: &str,
+        size: usize,
+        max: usize,
+    ) {
         if size > max {
             self.violated(MembershipRule::Overflow, at, format!("n{index}: {what}: {size} of at most {max}"));
         }
     }
 
     /// Checks the current evidence of an observer about another member. *Rule*: [`MembershipRule::Backwards`].
-    pub fn check_evidence(
+    pub(crate) fn check_evidence(
         &mut self,
         at: Duration,
         observer: MemberIndex,
@@ -243,7 +250,7 @@ impl MembershipCheckers {
     }
 
     /// Records that an observer's process ended, so its evidence may start again from zero.
-    pub fn forget_observer(&mut self, observer: MemberIndex) {
+    pub(crate) fn forget_observer(&mut self, observer: MemberIndex) {
         self.evidence.retain(|(by, _), _| *by != observer);
     }
 

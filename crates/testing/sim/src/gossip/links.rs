@@ -24,7 +24,7 @@ pub struct LinkConditions {
 }
 
 /// The conditions of a healthy LAN.
-pub const FAIR: LinkConditions = LinkConditions {
+pub(crate) const FAIR: LinkConditions = LinkConditions {
     delay_min: Duration::from_micros(300),
     delay_max: Duration::from_micros(1_500),
     loss_ppm: 0,
@@ -66,17 +66,17 @@ impl Links {
     }
 
     /// Moves a member to a side below [`SIDES_MAX`].
-    pub fn set_side(&mut self, index: MemberIndex, side: usize) {
+    pub(crate) fn set_side(&mut self, index: MemberIndex, side: usize) {
         self.sides[index as usize] = (side % SIDES_MAX) as u8;
     }
 
     /// Cuts the links from one side to another; the opposite direction still works.
-    pub fn cut_side(&mut self, from: usize, to: usize) {
+    pub(crate) fn cut_side(&mut self, from: usize, to: usize) {
         self.cut_sides[from % SIDES_MAX] |= 1 << (to % SIDES_MAX);
     }
 
     /// Cuts the link from one member to another; the opposite direction still works.
-    pub fn cut_link(&mut self, from: MemberIndex, to: MemberIndex) {
+    pub(crate) fn cut_link(&mut self, from: MemberIndex, to: MemberIndex) {
         self.cut_links.insert((from, to));
     }
 

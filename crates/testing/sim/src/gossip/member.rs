@@ -136,7 +136,7 @@ pub const FIRST_KEY: u8 = 7;
 
 /// The keyring with these keys, given by number.
 #[must_use]
-pub fn keyring_of(keys: &[u8]) -> Keyring {
+pub(crate) fn keyring_of(keys: &[u8]) -> Keyring {
     let mut keyring = Keyring::none();
     for key in keys {
         // Installing fails only for a duplicate key or a full keyring.

@@ -141,7 +141,7 @@ impl Meters {
     }
 
     /// Sets which members must learn the latest restart counts of these processes.
-    pub fn await_returned(&mut self, members: &[MemberIndex], awaiting: &[bool]) {
+    pub(crate) fn await_returned(&mut self, members: &[MemberIndex], awaiting: &[bool]) {
         for ((index, _), spreading) in &mut self.returns {
             if members.contains(index) && spreading.awaiting.is_empty() {
                 *spreading = Spreading::new(spreading.since, awaiting.to_vec());
@@ -150,13 +150,13 @@ impl Meters {
     }
 
     /// Records that a record was set. The members in `awaiting` must receive it.
-    pub fn record_set(&mut self, at: Duration, key: u32, version: u64, awaiting: Vec<bool>) {
+    pub(crate) fn record_set(&mut self, at: Duration, key: u32, version: u64, awaiting: Vec<bool>) {
         self.records.insert((key, version), Spreading::new(at, awaiting));
     }
 
     /// Seconds that the slowest record took to reach every member. Infinite while a member lacks a record.
     #[must_use]
-    pub fn slowest_record(&self) -> f64 {
+    pub(crate) fn slowest_record(&self) -> f64 {
         self.records.values().map(Spreading::duration).fold(0.0, f64::max)
     }
 
@@ -177,17 +177,17 @@ impl Meters {
 
     /// Whether some members still disagree after a fault.
     #[must_use]
-    pub fn is_settling(&self) -> bool {
+    pub(crate) fn is_settling(&self) -> bool {
         self.settling.is_some()
     }
 
     /// Records that an idle time starts. `sent`: the number of bytes that all members have sent so far.
-    pub fn idle_begins(&mut self, at: Duration, sent: u64) {
+    pub(crate) fn idle_begins(&mut self, at: Duration, sent: u64) {
         self.idle = Some((at, sent));
     }
 
     /// Records that the idle time ends.
-    pub fn idle_ends(&mut self, at: Duration, sent: u64, members: usize) {
+    pub(crate) fn idle_ends(&mut self, at: Duration, sent: u64, members: usize) {
         if let Some((since, before)) = self.idle.take() {
             let member_seconds = (at - since).as_secs_f64() * members as f64;
             self.add(Metric::IdleBytes, (sent - before) as f64 / member_seconds);
@@ -195,7 +195,7 @@ impl Meters {
     }
 
     /// Records that a member reported a change of what it knows.
-    pub fn on_note(&mut self, at: Duration, observer: MemberIndex, note: Note) {
+    pub(crate) fn on_note(&mut self, at: Duration, observer: MemberIndex, note: Note) {
         match note {
             Note::Dead(subject) => {
                 if let Some(death) = self.deaths.get_mut(&subject) {
@@ -231,7 +231,7 @@ impl Meters {
     }
 
     /// Records that a new member knows everything.
-    pub fn caught_up(&mut self, at: Duration, index: MemberIndex) {
+    pub(crate) fn caught_up(&mut self, at: Duration, index: MemberIndex) {
         if let Some(since) = self.joiners.remove(&index) {
             self.add(Metric::Joiner, (at - since).as_secs_f64());
         }

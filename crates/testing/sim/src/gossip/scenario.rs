@@ -105,7 +105,7 @@ const MS: fn(u64) -> Duration = Duration::from_millis;
 /// Small datagrams that fit into a socket's buffer (208 KiB, with 768 bytes for each).
 const INBOX_MAX: usize = 277;
 /// Smallest number of members in any scenario. A suspicion needs other members to confirm it.
-pub const NODES_MIN: usize = 8;
+pub(crate) const NODES_MIN: usize = 8;
 /// Longest suspicion timeout in the smallest group, in seconds. A member that is slow for longer correctly declares the
 /// others dead. The timeout grows with the logarithm of the number of members.
 const LONG_SLOW_SECONDS: u64 = 24;
@@ -115,7 +115,7 @@ const LONG_SLOW_NODES_MIN: usize = 32;
 /// Smallest group for a mixture. In a smaller one, too few healthy members may be left to detect a crash.
 const MIXTURE_NODES_MIN: usize = 24;
 /// Numbers of slow members, out of 128.
-pub const SLOW_MEMBERS: [usize; 4] = [1, 4, 13, 32];
+pub(crate) const SLOW_MEMBERS: [usize; 4] = [1, 4, 13, 32];
 /// Durations of the slowness, in seconds.
 pub const SLOW_SECONDS: [u64; 3] = [8, 16, 33];
 /// Longest time until all members know which ones were in a lost zone.

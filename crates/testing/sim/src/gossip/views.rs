@@ -34,7 +34,7 @@ impl Views {
 
     /// Whether `observer` considers `subject` alive.
     #[must_use]
-    pub fn considers_alive(&self, observer: MemberIndex, subject: MemberIndex) -> bool {
+    pub(crate) fn considers_alive(&self, observer: MemberIndex, subject: MemberIndex) -> bool {
         self.rows[observer as usize * self.words + subject as usize / 64] >> (subject % 64) & 1 == 1
     }
 
@@ -133,13 +133,13 @@ impl Views {
 
     /// Whether all running members consider exactly the running members alive.
     #[must_use]
-    pub fn is_accurate(&self) -> bool {
+    pub(crate) fn is_accurate(&self) -> bool {
         self.missing == 0 && self.ghosts == 0
     }
 
     /// Numbers of wrong pairs: running members that are not considered alive, and stopped members that are.
     #[must_use]
-    pub fn wrong_pairs(&self) -> (u64, u64) {
+    pub(crate) fn wrong_pairs(&self) -> (u64, u64) {
         (self.missing, self.ghosts)
     }
 }

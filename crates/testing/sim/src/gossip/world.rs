@@ -161,7 +161,7 @@ impl MembershipWorld {
     }
 
     /// Starts the founders, which already know each other and this many records.
-    pub fn form_group(&mut self, members: usize, records: usize, record_bytes: usize) {
+    pub(crate) fn form_group(&mut self, members: usize, records: usize, record_bytes: usize) {
         let roster = Member::roster(members, records, record_bytes);
         self.records = records;
         let founders = 0..members as MemberIndex;
@@ -191,13 +191,13 @@ impl MembershipWorld {
 
     /// Bytes of all packets that all processes have sent.
     #[must_use]
-    pub fn sent_bytes_of_all(&self) -> u64 {
+    pub(crate) fn sent_bytes_of_all(&self) -> u64 {
         self.processes.iter().map(|process| process.sent_bytes).sum()
     }
 
     /// Number of packets that were lost in full inboxes.
     #[must_use]
-    pub fn inbox_dropped(&self) -> u64 {
+    pub(crate) fn inbox_dropped(&self) -> u64 {
         self.inbox_dropped
     }
 
@@ -260,7 +260,7 @@ impl MembershipWorld {
     }
 
     /// Makes a member slow: it neither receives nor sends for a while, and its timers run on.
-    pub fn slow_down(&mut self, index: MemberIndex, time: Duration) {
+    pub(crate) fn slow_down(&mut self, index: MemberIndex, time: Duration) {
         let until = self.now + time;
         self.history.log(self.now, LoggedEvent::Slow(index, until));
         self.block(index, until, Blocked::Slow(until));
@@ -281,7 +281,7 @@ impl MembershipWorld {
 
     /// Distributes these encryption keys from one member. The keys are given by their numbers, and the first one is the
     /// one that encrypts.
-    pub fn set_keys(&mut self, index: MemberIndex, version: u64, keys: &[u8]) {
+    pub(crate) fn set_keys(&mut self, index: MemberIndex, version: u64, keys: &[u8]) {
         self.history.log(self.now, LoggedEvent::Keys(index, version));
         self.records = self.records.max(1);
         self.call(index, |core, now, out| core.set_keys(now, version, keys, out));
@@ -547,7 +547,7 @@ impl MembershipWorld {
     }
 
     /// Checks that no running member has dropped anything at one of its bounds.
-    pub fn check_bounds(&mut self) {
+    pub(crate) fn check_bounds(&mut self) {
         for index in self.up().collect::<Vec<_>>() {
             let dropped = self.member(index).map_or(0, Member::overflowed);
             self.checkers.check_bound(self.now, index, "items dropped at its limits", dropped as usize, 0);

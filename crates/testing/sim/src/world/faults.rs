@@ -57,7 +57,7 @@ impl World {
     }
 
     /// Restarts the clock, as when the whole machine reboots.
-    pub fn reboot_clock(&mut self, index: ProcessIndex) {
+    pub(crate) fn reboot_clock(&mut self, index: ProcessIndex) {
         self.nodes[index].clock = random_clock(&mut self.rng, self.now, &self.options);
     }
 
@@ -100,7 +100,7 @@ impl World {
     }
 
     /// Makes a node slow: it neither receives nor sends, while its timers and disk run on.
-    pub fn slow_down(&mut self, index: ProcessIndex) {
+    pub(crate) fn slow_down(&mut self, index: ProcessIndex) {
         if self.nodes[index].is_awake() {
             self.trace(|world| format!("{} is slow", show(&world.nodes[index].owner)));
             self.tally.count("slow");
@@ -109,7 +109,7 @@ impl World {
     }
 
     /// Ends the slowness. The node sends the messages that it held back, and handles its queued inputs.
-    pub fn speed_up(&mut self, index: ProcessIndex) {
+    pub(crate) fn speed_up(&mut self, index: ProcessIndex) {
         if !std::mem::take(&mut self.nodes[index].slow) {
             return;
         }

@@ -36,7 +36,7 @@ pub(super) struct LimitedWork {
 
 impl World {
     /// From now on each request takes this time of its node, and clients do not wait for each other.
-    pub fn limit_work(&mut self, time_per_request: Duration) {
+    pub(crate) fn limit_work(&mut self, time_per_request: Duration) {
         self.limited_work = Some(LimitedWork { time_per_request, ..LimitedWork::default() });
         self.options.timeouts.attempt = 2 * PATIENCE;
         self.routers.iter_mut().for_each(|router| router.open_max = usize::MAX);

@@ -118,7 +118,7 @@ impl World {
     /// Whether messages pass in both directions between one owner of the partition and a majority of its owners, this
     /// one included. Owners that are down, suspended or slow do not count.
     #[must_use]
-    pub fn can_be_served(&self, partition: Partition) -> bool {
+    pub(crate) fn can_be_served(&self, partition: Partition) -> bool {
         let Some(newest) = self.checkers.claims_of(partition).next_back() else { return false };
         let is_healthy = |node: &&Node| newest.names(&node.owner) && node.is_awake() && !node.slow;
         let healthy: Vec<ProcessIndex> =

@@ -286,12 +286,12 @@ impl World {
     }
 
     /// Delivers an input to a node immediately.
-    pub fn send_input(&mut self, index: ProcessIndex, input: Input) {
+    pub(crate) fn send_input(&mut self, index: ProcessIndex, input: Input) {
         self.deliver_input(index, input);
     }
 
     /// Sends a node a desired placement. The node ignores it if it has received a newer one by then.
-    pub fn send_desired_after(
+    pub(crate) fn send_desired_after(
         &mut self,
         delay: Duration,
         index: ProcessIndex,

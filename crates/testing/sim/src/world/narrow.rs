@@ -74,7 +74,7 @@ impl World {
     }
 
     /// Lets each node tell the cluster whether it is cut off, once a second.
-    pub fn report_cuts(&mut self) {
+    pub(crate) fn report_cuts(&mut self) {
         for index in 0..self.nodes.len() {
             let node = &mut self.nodes[index];
             let (due_at, was_cut_off) =
@@ -95,7 +95,7 @@ impl World {
     /// Lets other owners lead the partitions of nodes that keep losing the lead, as a node does once a second.
     ///
     /// Only with narrow links: the other scenarios need nodes that take the lead back at once, to have many takeovers.
-    pub fn damp_flapping(&mut self) {
+    pub(crate) fn damp_flapping(&mut self) {
         for index in 0..if self.has_narrow_links() { self.nodes.len() } else { 0 } {
             let node = &mut self.nodes[index];
             let (now, is_awake) = (node.clock.at(self.now), node.is_awake());

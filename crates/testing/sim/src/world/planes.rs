@@ -59,7 +59,7 @@ impl World {
     }
 
     /// Starts the control planes of all routers.
-    pub fn start_routers(&mut self) {
+    pub(crate) fn start_routers(&mut self) {
         for index in self.options.nodes..self.options.nodes + self.routers.len() {
             self.start_router(index);
         }
@@ -82,7 +82,7 @@ impl World {
     }
 
     /// Kills a router's process.
-    pub fn crash_router(&mut self, index: ProcessIndex) {
+    pub(crate) fn crash_router(&mut self, index: ProcessIndex) {
         self.trace(|_| format!("router {index} crashes"));
         self.tally.count("router crash");
         self.routers[index - self.options.nodes].crash(&mut self.checkers);

@@ -9,7 +9,7 @@ use crate::checkers::{Rule, show, show_claim};
 impl World {
     /// Compares the owners of a partition with the desired ones.
     #[must_use]
-    pub fn ownership_mismatch(&self, partition: Partition, desired: &[Owner]) -> Option<String> {
+    pub(crate) fn ownership_mismatch(&self, partition: Partition, desired: &[Owner]) -> Option<String> {
         let newest = self.checkers.claims_of(partition).next_back()?;
         let wanted = || desired.iter().map(show).collect::<Vec<_>>().join(" ");
         (*newest.owners != *desired).then(|| format!("{} in place of [{}]", show_claim(newest), wanted()))
@@ -51,14 +51,14 @@ impl World {
 
     /// Checks whether every router has had a write acknowledged since its count was reset.
     #[must_use]
-    pub fn router_without_write(&self) -> Option<String> {
+    pub(crate) fn router_without_write(&self) -> Option<String> {
         let router = self.routers.iter().find(|router| router.acknowledged == 0)?;
         Some(format!("no write of router {} was acknowledged", router.index))
     }
 
     /// The first operation or write that is still open.
     #[must_use]
-    pub fn open_operation(&self) -> Option<(Rule, String)> {
+    pub(crate) fn open_operation(&self) -> Option<(Rule, String)> {
         if let Some(router) = self.routers.iter().find(|router| !router.is_idle()) {
             return Some((Rule::Convergence, format!("router {} waits for answers", router.index)));
         }

@@ -14,7 +14,7 @@ use crate::store::Value;
 
 impl World {
     /// Stops new operations.
-    pub fn stop_workload(&mut self) {
+    pub(crate) fn stop_workload(&mut self) {
         self.options.operation_gap_max = Duration::ZERO;
     }
 
@@ -38,7 +38,7 @@ impl World {
     }
 
     /// A value that has not been written before.
-    pub fn next_value(&mut self) -> Value {
+    pub(crate) fn next_value(&mut self) -> Value {
         self.values += 1;
         self.values
     }

@@ -140,7 +140,7 @@ fn incremental_ring_update_equals_a_full_rebuild() {
         }
         let digest = placement.digest();
         assert_ne!(digest, Placement::whole(params, &before).digest(), "{ring:?}: the name counts");
-        assert_eq!(placement.shortlist_bytes(), 0);
+        assert!(placement.lists.is_none());
     }
 }
 

@@ -41,7 +41,7 @@ fn changed_upstream_tls_files_are_detected_when_read_again() {
     assert!(half.contains("this is not the private key of the certificate in"), "{half}");
     std::fs::copy(&other.key, &identity.key).unwrap();
     let renewed = tls.read_again().unwrap();
-    assert!(renewed != tls && renewed.has_files_of(&tls));
+    assert!(renewed != tls && renewed.options == tls.options);
     std::fs::copy(Authority::new().ca, &authority.ca).unwrap();
     assert_ne!(renewed.read_again().unwrap(), renewed);
     assert!(!format!("{tls:?}").contains("BEGIN"), "no key and no certificate is in it");

@@ -104,7 +104,7 @@ impl FrontDoor {
 
     /// [`Self::admits`] for a client that may be unknown. Such a client passes no `allow`.
     #[must_use]
-    pub fn admits_client(&self, client: &Client) -> bool {
+    pub(crate) fn admits_client(&self, client: &Client) -> bool {
         ClientAddress::Of(client).passes(&self.allow, &self.deny)
     }
 

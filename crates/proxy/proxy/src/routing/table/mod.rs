@@ -42,7 +42,7 @@ pub enum PoolByKey {
 impl PoolByKey {
     /// Whether the requests of some key can go to this pool. A table can name any pool.
     #[must_use]
-    pub fn may_choose(&self, pool: &str) -> bool {
+    pub(crate) fn may_choose(&self, pool: &str) -> bool {
         match self {
             Self::Table(_) => true,
             Self::Pattern(pattern) => pattern.fits(pool),
