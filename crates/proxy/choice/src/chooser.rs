@@ -279,11 +279,12 @@ impl<'a, S: BackendStates> Chooser<'a, S> {
         }
     }
 
-    /// [`usability`] of one of the pool's backends.
+    /// [`usability`] of one of the pool's backends. A dead backend has no load, and would attract all requests. So it is
+    /// unusable even in panic mode.
     #[inline]
     #[must_use]
     pub fn usability(&self, node: NodeIndex) -> Usability {
-        usability(self.map, node, self.backends, self.now)
+        usability((self.map, HealthView::Trusted), node, self.backends, self.now)
     }
 
     fn is_primary_only(&self) -> bool {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ringway_topology::{Health, Map, NodeIndex, Phase};
 
-use crate::pick::NodeLoads;
+use crate::pick::{HealthView, NodeLoads};
 
 /// Which requests a choice by load may give to a backend. Each variant includes the earlier ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,12 +19,18 @@ pub enum Usability {
     AllRequests,
 }
 
-/// Judges a backend by the map, and by what this process has seen of it.
+/// Judges a backend by the map, and by what this process has seen of it. With [`HealthView::Ignored`], a dead backend
+/// counts as alive.
 #[inline]
 #[must_use]
-pub fn usability(map: &Map, node: NodeIndex, loads: &impl NodeLoads, now: Duration) -> Usability {
+pub fn usability(
+    (map, health): (&Map, HealthView),
+    node: NodeIndex,
+    loads: &impl NodeLoads,
+    now: Duration,
+) -> Usability {
     let Some(entry) = map.node(node) else { return Usability::Unusable };
-    if entry.health.is_down() || loads.is_spared(node, now) {
+    if !health.admits(map, node) || loads.is_spared(node, now) {
         Usability::Unusable
     } else if entry.health == Health::Suspect || entry.phase != Phase::Active {
         Usability::KnownKeys

@@ -669,7 +669,9 @@ impl Pool {
             let is_healthy = |partition: &Partition| {
                 map.owners(*partition).primary().is_some_and(|primary| {
                     let has_failed = map.node(primary).is_some_and(|node| failed == Some(&node.id));
-                    !has_failed && usability(map, primary, &*self.nodes, now) == Usability::AllRequests
+                    !has_failed
+                        && usability((map, HealthView::Trusted), primary, &*self.nodes, now)
+                            == Usability::AllRequests
                 })
             };
             let nth = |step: u64| Partition(((start + step) % count) as u32);

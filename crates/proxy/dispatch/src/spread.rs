@@ -1,7 +1,7 @@
 //! Applies [`Spread`] to a request. The result is an affinity, so retries and failover need no further rule.
 
 use ringway_choice::spread::{Spread, SpreadBackend, SpreadOptions};
-use ringway_choice::{Chooser, Usability};
+use ringway_choice::{Chooser, Usability, usability};
 use ringway_topology::NodeIndex;
 
 use crate::{Pool, PreferredServer, WorkerView};
@@ -24,7 +24,7 @@ impl Pool {
         key: u64,
         options: Option<SpreadOptions>,
     ) -> Option<PreferredServer> {
-        let Chooser { map, partition, now, backends, .. } = *chooser;
+        let Chooser { map, health, partition, now, backends, .. } = *chooser;
         let home = chooser.choose().node()?;
         let has_failed = |node| self.nodes.is_failing(node, now);
         let PoolSpread { rule, map_stamp } = &mut *self.spread.borrow_mut();
@@ -34,7 +34,8 @@ impl Pool {
             rule.set_backends(map.nodes().iter().zip(0..).map(|(node, index)| SpreadBackend {
                 name: PreferredServer::hash_of(map, &node.id),
                 weight: node.weight.get(),
-                is_usable: chooser.usability(NodeIndex(index)) == Usability::AllRequests
+                is_usable: usability((map, health), NodeIndex(index), backends, now)
+                    == Usability::AllRequests
                     && !has_failed(NodeIndex(index))
                     && !self.ramp.is_warming(node),
             }));
