@@ -3,8 +3,8 @@
 //! On the path from gossip to the owner (docs/internals/architecture.md): the state of steps 3 to 5. A [`Pool`] reads the
 //! snapshot, and a [`WorkerView`] tells `ringway-choice` what the worker knows beyond the map.
 //!
-//! HTTP and Redis share the pools, connections, metrics and the access log. This crate knows no request: the state of
-//! an HTTP request and the loop that sends it are in `ringway-proxy`.
+//! All protocols share the pools, connections, metrics and the access log. This crate knows no request: the state of a
+//! request and the loop that sends it are in `ringway-proxy`.
 //!
 //! # Invariants
 //!

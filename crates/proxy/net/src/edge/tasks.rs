@@ -5,8 +5,8 @@
 //! schedules them itself, inside one task of the runtime. A wakeup from the worker's own thread appends a number to a
 //! queue; only wakeups from other threads take a lock.
 //!
-//! With tokio's `LocalSet` in its place, the cases `get-128` and `h2-get-128` of `cargo xtask instructions` cost 2 % and
-//! 5 % more. That set also does not say whether a turn has left work, which the [intake](super::intake) needs.
+//! With tokio's `LocalSet` in its place, a small request costs 2 to 5 % more by `cargo xtask instructions`. That set
+//! also does not say whether a turn has left work, which the overload control in `intake.rs` needs.
 //!
 //! A turn begins when the runtime has processed its I/O events. The turn ends when the queue is empty, after
 //! `TURN_POLLS_MAX` polls, or when the tasks have used up the runtime's budget for one task.
