@@ -9,6 +9,10 @@
 //! - This crate uses no other one. The crate that speaks HTTP and the crates that route requests share it, and know
 //!   nothing of each other's types.
 
+// Each crate that makes Linux's own system calls depends on this one. So a build elsewhere stops before their errors.
+#[cfg(not(target_os = "linux"))]
+compile_error!("ringway runs only on Linux: build it in a Linux container or virtual machine");
+
 pub mod advice;
 pub mod failure;
 pub mod finding;

@@ -62,11 +62,7 @@ pub(crate) fn is_silent(socket: &TcpStream) -> bool {
 ///
 /// *Cost*: one system call.
 pub(crate) fn has_peer_closed(socket: &TcpStream) -> bool {
-    #[cfg(target_os = "linux")]
-    let events = PollFlags::RDHUP;
-    #[cfg(not(target_os = "linux"))]
-    let events = PollFlags::HUP;
-    poll(&mut [PollFd::new(socket, events)], Some(&Timespec::default())) == Ok(1)
+    poll(&mut [PollFd::new(socket, PollFlags::RDHUP)], Some(&Timespec::default())) == Ok(1)
 }
 
 /// Tells the runtime that a socket was empty a moment ago, which saves a read that finds nothing. Later input raises a new

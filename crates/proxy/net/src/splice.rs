@@ -3,7 +3,6 @@
 //! [`SplicedBytes::take`] is only a short cut for bytes that have already arrived. It never waits and never fails. So
 //! the ordinary read remains the one place that sees a pause, the end of a connection, or an error.
 
-#[cfg_attr(not(target_os = "linux"), path = "splice/no_pipe.rs")]
 mod pipe;
 
 use std::io::{self, IoSlice};
@@ -105,7 +104,7 @@ impl SplicedBytes {
     }
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     use std::future::poll_fn;
 

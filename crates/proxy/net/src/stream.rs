@@ -139,10 +139,7 @@ impl<T: TlsStream> Stream<T> {
         if let Self::Sim(socket) = self {
             return socket.set_user_timeout(time);
         }
-        #[cfg(target_os = "linux")]
         let _ = SockRef::from(self.socket()).set_tcp_user_timeout(Some(time));
-        #[cfg(not(target_os = "linux"))]
-        let _ = time;
     }
 
     /// Limits the bytes that the socket holds. Only on Linux.
@@ -152,10 +149,7 @@ impl<T: TlsStream> Stream<T> {
             return socket.limit_unsent_bytes(limit.bytes() as usize);
         }
         // A Unix socket refuses the option. Its buffer is small anyway.
-        #[cfg(target_os = "linux")]
         let _ = SockRef::from(self.socket()).set_tcp_notsent_lowat(limit.bytes());
-        #[cfg(not(target_os = "linux"))]
-        let _ = limit.bytes();
     }
 
     /// Makes the connection end if the peer's machine has gone.

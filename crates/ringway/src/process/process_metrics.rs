@@ -46,7 +46,7 @@ const METRICS: &[Metric<Usage>] = &[
     .without_prefix(),
 ];
 
-/// Registers the `process_` metrics, which are read at each scrape. Most have values only on Linux.
+/// Registers the `process_` metrics, which are read at each scrape.
 ///
 /// # Errors
 /// The metrics are already registered.
@@ -108,7 +108,7 @@ fn start_time() -> Option<f64> {
     Some(boot + ticks / TICKS_PER_SECOND)
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     use std::os::unix::fs::MetadataExt;
 

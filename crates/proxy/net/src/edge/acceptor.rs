@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use rustix::net::SocketFlags;
 use socket2::SockRef;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
@@ -138,15 +139,8 @@ impl ListeningSocket {
 
     /// Reads, writes and shutdowns are the same for both kinds of socket, so each connection is a [`TcpStream`].
     fn accept_now(&self) -> io::Result<(TcpStream, SocketAddr)> {
-        #[cfg(target_os = "linux")]
-        let (socket, peer) = {
-            use rustix::net::SocketFlags;
-            SockRef::from(&self.0)
-                .accept4((SocketFlags::NONBLOCK | SocketFlags::CLOEXEC).bits().cast_signed())?
-        };
-        #[cfg(not(target_os = "linux"))]
-        let (socket, peer) =
-            SockRef::from(&self.0).accept().and_then(|it| it.0.set_nonblocking(true).map(|()| it))?;
+        let (socket, peer) = SockRef::from(&self.0)
+            .accept4((SocketFlags::NONBLOCK | SocketFlags::CLOEXEC).bits().cast_signed())?;
         Ok((TcpStream::from_std(socket.into())?, peer.as_socket().unwrap_or(UNIX_ADDRESS)))
     }
 }
@@ -237,13 +231,11 @@ mod tests {
     }
 
     /// How many of these connections the kernel completes without an accept.
-    #[cfg(target_os = "linux")]
     fn count_queued(address: SocketAddr, count: usize) -> usize {
         let connect = |_| std::net::TcpStream::connect_timeout(&address, Duration::from_millis(300)).ok();
         Vec::from_iter((0..count).map_while(connect)).len()
     }
 
-    #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn short_accept_queue_drops_connections_and_a_successor_gets_the_whole_length() {
         let (mut acceptors, addresses) = acceptors(1).await;

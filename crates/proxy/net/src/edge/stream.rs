@@ -66,7 +66,6 @@ impl Transport for ClientStream {
         }
     }
 
-    #[cfg(target_os = "linux")]
     fn write_before_close(&mut self, piece: &[u8]) -> Option<io::Result<usize>> {
         use rustix::net::{SendFlags, send};
 

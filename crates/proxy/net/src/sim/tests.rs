@@ -28,7 +28,6 @@ macro_rules! on_model_and_linux {
                 timeout(SOON, async $body).await.unwrap();
             }
 
-            #[cfg(target_os = "linux")]
             #[tokio::test]
             async fn linux() {
                 timeout(SOON, async $body).await.unwrap();
@@ -137,7 +136,7 @@ async fn limit_of_unsent_bytes_keeps_the_writer_close_to_its_reader() {
     let model = Listener::bind(address, 1);
     model.set_receive_buffer(128 << 10);
     writers.push(Stream::Sim(Socket::connect(address).await.unwrap()));
-    for mut writer in writers.into_iter().skip(usize::from(!cfg!(target_os = "linux"))) {
+    for mut writer in writers {
         writer.limit_unsent_bytes(crate::socket::UnsentLimit::Narrow);
         let written = fill(&mut writer).await;
         assert!((128 << 10..512 << 10).contains(&written), "{written} bytes");

@@ -226,7 +226,7 @@ fn generated_pipelined_bodies_arrive_unchanged_and_are_counted() {
         }
         // After a large upload, a request that cannot be sent again takes another connection.
         assert!(idle.len() <= if is_upload { 32 } else { 1 }, "{} connections", idle.len());
-        assert_eq!(bench.metric(SPLICED) > 0, cfg!(target_os = "linux"), "upload: {is_upload}");
+        assert!(bench.metric(SPLICED) > 0, "upload: {is_upload}");
         let received: usize = responses.iter().map(|(_, bytes)| bytes.len()).sum();
         assert_eq!(bench.metric("ringway_upstream_received_bytes_total"), received);
         assert!(
@@ -244,7 +244,6 @@ fn generated_pipelined_bodies_arrive_unchanged_and_are_counted() {
 
 /// A reset would be cheaper, but it ends a Node.js process that has refused a WebSocket with `socket.end()`.
 #[test]
-#[cfg(target_os = "linux")]
 fn backend_that_closes_after_a_complete_response_gets_no_reset() {
     let with_length = whole(&format!("{OK}connection: close\r\n"), b"");
     let without_length = format!("{OK}\r\n").into_bytes();
