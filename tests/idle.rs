@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::support::{Client, Process, eventually, free_port};
 
-/// Limit on anonymous memory with the default number of partitions. benches/scale.md has the measured figure.
+/// Limit on anonymous memory with the default number of partitions.
 const MEMORY_KIB_MAX: u64 = 64 << 10;
 /// Limit on the processor time, as a share of the elapsed time.
 const BUSY_MAX: f64 = 0.01;
