@@ -143,6 +143,7 @@ const RULES: &[Rule] = &[
     ),
     shell("ringway-client", &[]),
     shell("ringway-durable", &[]),
+    shell("ringway-layer-examples", &[]),
     pure("ringway-text", &[], &[ERRORS, ENCODINGS]),
     shell("ringway-stores", &["ringway-client"]),
     // `ringway-backends` uses only the clock of `ringway-member`.

@@ -4,9 +4,10 @@ use super::ProjectFile;
 
 /// Packages with sources outside their own directory, and where these sources are: the end-to-end tests,
 /// benches and examples of one package, and the sources that others share.
-const SPREAD_PACKAGES: [(&str, &[&str]); 3] = [
+const SPREAD_PACKAGES: [(&str, &[&str]); 4] = [
     ("crates/proxy/http/", &["crates/proxy/net/src/tls/self_signed.rs"]),
     ("crates/ringway/", &["examples/", "tests/"]),
+    ("crates/testing/layer-examples/", &["examples/layers/"]),
     (
         "crates/testing/mutants/",
         &[

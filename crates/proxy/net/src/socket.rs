@@ -58,7 +58,7 @@ pub(crate) fn is_silent(socket: &TcpStream) -> bool {
     poll(&mut [PollFd::new(socket, PollFlags::IN)], Some(&Timespec::default())) == Ok(0)
 }
 
-/// Whether the peer's close or reset has arrived, also behind unread bytes. Only Linux shows such a close.
+/// Whether the peer's close or reset has arrived, also behind unread bytes.
 ///
 /// *Cost*: one system call.
 pub(crate) fn has_peer_closed(socket: &TcpStream) -> bool {

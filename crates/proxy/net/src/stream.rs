@@ -133,7 +133,7 @@ impl<T: TlsStream> Stream<T> {
         let _ = SockRef::from(self.socket()).set_linger(None);
     }
 
-    /// Makes the connection end when the peer has not taken written bytes for this long. Only on Linux.
+    /// Makes the connection end when the peer has not taken written bytes for this long.
     pub(crate) fn limit_unacknowledged_time(&self, time: std::time::Duration) {
         #[cfg(feature = "sim")]
         if let Self::Sim(socket) = self {
@@ -142,7 +142,7 @@ impl<T: TlsStream> Stream<T> {
         let _ = SockRef::from(self.socket()).set_tcp_user_timeout(Some(time));
     }
 
-    /// Limits the bytes that the socket holds. Only on Linux.
+    /// Limits the bytes that the socket holds.
     pub(crate) fn limit_unsent_bytes(&self, limit: UnsentLimit) {
         #[cfg(feature = "sim")]
         if let Self::Sim(socket) = self {

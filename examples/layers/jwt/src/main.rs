@@ -17,6 +17,7 @@ struct Claims {
     tenant: String,
 }
 
+#[expect(clippy::result_large_err, reason = "tower-http wants a whole response as the error")]
 fn main() -> ExitCode {
     ringway::main_with_layer(|| {
         let secret = std::env::var("JWT_SECRET").unwrap_or_default();

@@ -212,7 +212,7 @@ pub fn check_head<B>(request: &Request<B>) -> Result<(), Reason> {
 }
 
 /// Checks a request's head, removes what belongs to the client's hop or may not come from a client, and adds the fields
-/// that `options` ask for. [`AttemptHeaders`] has the fields that are added with each attempt.
+/// that `options` ask for. `AttemptHeaders` has the fields that are added with each attempt.
 ///
 /// *Errors*: the head is malformed or not supported. It may be half changed and must not be forwarded.
 ///
@@ -340,7 +340,7 @@ fn strip(headers: &mut HeaderMap, findings: &HeaderFindings, keep: impl Fn(&str)
 
 /// Changes the target to origin-form, and sets `Host` to the one host that the request is for.
 ///
-/// Returns `true` if the target keeps the host because the head has no `Host`. Then [`AttemptHeaders`] writes `Host`
+/// Returns `true` if the target keeps the host because the head has no `Host`. Then `AttemptHeaders` writes `Host`
 /// from the target. This is the case for nearly all requests over HTTP/2, and inserting the field into the map costs
 /// several times as much.
 #[inline(always)]
