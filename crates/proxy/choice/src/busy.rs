@@ -1,7 +1,7 @@
 //! The rule of `busy`: a new key avoids a backend that has more than its share of the open requests.
 //!
-//! *Source*: consistent hashing with bounded loads (Mirrokni, Thorup and Zadimoghaddam 2018). There a key returns to its
-//! owner when the load falls. Here it stays, because its state is at the other backend by then.
+//! *Source*: consistent hashing with bounded loads (Mirrokni, Thorup and Zadimoghaddam 2018). There a key returns to
+//! its owner when the load falls. Here it stays, because its state is at the other backend by then.
 
 use ringway_topology::{KeyHasher, NodeEntry, NodeIndex};
 

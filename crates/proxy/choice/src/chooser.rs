@@ -279,8 +279,8 @@ impl<'a, S: BackendStates> Chooser<'a, S> {
         }
     }
 
-    /// [`usability`] of one of the pool's backends. A dead backend has no load, and would attract all requests. So it is
-    /// unusable even in panic mode.
+    /// [`usability`] of one of the pool's backends. A dead backend has no load, and would attract all requests. So it
+    /// is unusable even in panic mode.
     #[inline]
     #[must_use]
     pub fn usability(&self, node: NodeIndex) -> Usability {

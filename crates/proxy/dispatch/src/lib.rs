@@ -1,7 +1,7 @@
 //! The pools of a worker and their backends, for all protocols.
 //!
-//! On the path from gossip to the owner (docs/internals/architecture.md): the state of steps 3 to 5. A [`Pool`] reads the
-//! snapshot, and a [`WorkerView`] tells `ringway-choice` what the worker knows beyond the map.
+//! On the path from gossip to the owner (docs/internals/architecture.md): the state of steps 3 to 5. A [`Pool`] reads
+//! the snapshot, and a [`WorkerView`] tells `ringway-choice` what the worker knows beyond the map.
 //!
 //! All protocols share the pools, connections, metrics and the access log. This crate knows no request: the state of a
 //! request and the loop that sends it are in `ringway-proxy`.

@@ -171,9 +171,9 @@ impl Pool {
         Some(room)
     }
 
-    /// The address of the server that had a key before `server`, for [`FORMER_OWNER_TIME`] after a move. While the key's
-    /// first owner fails, that owner's address. `None` if the history shows that the server has left it. `why`: the
-    /// reason for which `server` was chosen.
+    /// The address of the server that had a key before `server`, for [`FORMER_OWNER_TIME`] after a move. While the
+    /// key's first owner fails, that owner's address. `None` if the history shows that the server has left it. `why`:
+    /// the reason for which `server` was chosen.
     #[must_use]
     pub fn former_address(
         &self,

@@ -6,7 +6,7 @@ use ringway_topology::NodeIndex;
 
 use crate::{Pool, PreferredServer, WorkerView};
 
-/// One worker's counts for one self.
+/// One worker's counts for one pool.
 #[derive(Debug, Default)]
 pub(crate) struct PoolSpread {
     rule: Spread,

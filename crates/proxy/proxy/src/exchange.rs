@@ -392,8 +392,8 @@ pub(crate) fn accepts_event_stream(parts: &request::Parts, lines: Option<&FieldL
     values.any(|value| value.windows(EVENT_STREAM.len()).any(|part| part.eq_ignore_ascii_case(EVENT_STREAM)))
 }
 
-/// The time that a backend gets to read an upload from its kernel, before its time to respond begins. The kernel may hold
-/// megabytes, and nothing shows how fast they are read.
+/// The time that a backend gets to read an upload from its kernel, before its time to respond begins. The kernel may
+/// hold megabytes, and nothing shows how fast they are read.
 fn backend_reading_time(sent_bytes: u64) -> Duration {
     /// Both kernels may take this much although the backend reads nothing.
     const UNREAD_BYTES: u64 = 512 << 10;

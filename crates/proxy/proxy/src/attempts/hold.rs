@@ -80,8 +80,8 @@ fn refusing_primary(pool: &Pool, partition: Partition) -> Option<Rc<Node>> {
     primary.pool.outage().is_some().then_some(primary)
 }
 
-/// Whether the request comes from a hold, and has not had its turn. A request that a node of the store has made wait finds
-/// the end of its hold by attempts, which have their own pauses. A queue sets the pace itself.
+/// Whether the request comes from a hold, and has not had its turn. A request that a node of the store has made wait
+/// finds the end of its hold by attempts, which have their own pauses. A queue sets the pace itself.
 #[inline]
 pub(crate) fn needs_turn(request: &RoutedRequest<'_>) -> bool {
     request.progress.held_since.is_some()

@@ -1,8 +1,8 @@
 //! Phase 4 of a request: the only retry loop.
 //!
-//! [`next_step()`] decides what follows an attempt, and [`run`] carries it out. An attempt goes down through three
-//! files: `forwarding.rs` judges its response, `send.rs` applies admission and time limits, and `forward.rs` writes it
-//! to one connection.
+//! [`next_step()`] decides what follows an attempt, and [`run`] carries it out. `choose.rs` gives each attempt its
+//! backend. The attempt then goes down through three files: `forwarding.rs` judges its response, `send.rs` applies
+//! admission and time limits, and `forward.rs` writes it to one connection. `outcome.rs` records how it has ended.
 
 pub(crate) mod attempt_report;
 pub(crate) mod choose;

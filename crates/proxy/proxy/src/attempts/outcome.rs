@@ -225,7 +225,8 @@ fn record_end(
     clock::now().saturating_duration_since(progress.attempt_started)
 }
 
-/// Uses the claim in a refusal: for this request and, through [`ClaimQueue`](ringway_dispatch::ClaimQueue), for later ones.
+/// Uses the claim in a refusal: for this request and, through [`ClaimQueue`](ringway_dispatch::ClaimQueue), for later
+/// ones.
 #[cold]
 fn handle_misdirected(
     dispatcher: &Dispatcher,

@@ -33,7 +33,8 @@ use crate::trace;
 /// How long a node that counts as dead may send nothing before its tunnels end.
 pub(crate) const DEAD_NODE_SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// An extension of a response: a backend has got a copy of the write, and has not responded to that copy. It may yet apply it.
+/// An extension of a response: a backend has got a copy of the write, and has not responded to that copy. It may yet
+/// apply it.
 #[derive(Debug, Clone, Copy)]
 pub struct UnansweredWrite;
 

@@ -67,7 +67,8 @@ impl LongConnection {
         Poll::Pending
     }
 
-    /// Ends a room after its delay, which begins with a restart. The new process may choose another backend for the key.
+    /// Ends a room after its delay, which begins with a restart. The new process may choose another backend for the
+    /// key.
     pub(super) fn leave_old_process(&self, elapsed: Duration) {
         if self.has_room() && elapsed >= delay(Partition(self.hash as u32), MOVE_SPREAD) {
             self.end();
@@ -79,8 +80,8 @@ impl LongConnection {
         self.waker.take().into_iter().for_each(Waker::wake);
     }
 
-    /// Whether the connection is at the server of its key. Ends its room if that must move. `up_for` says for how long a
-    /// server has been taking connections.
+    /// Whether the connection is at the server of its key. Ends its room if that must move. `up_for` says for how long
+    /// a server has been taking connections.
     pub(super) fn verdict(
         &self,
         core: &RouterCore,
