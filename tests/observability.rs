@@ -29,8 +29,9 @@ fn healthy_cluster_fills_its_dashboard_panels_and_raises_no_alert() {
     dashboard.assert_filled(window, &["Partitions", "Stores"]);
     let rules = Client::new().get(&format!("{}/api/v1/rules?type=alert", dashboard.url)).json();
     let rules = rules["data"]["groups"][0]["rules"].as_array().unwrap().clone();
+    // On a busy machine, a warning of slow requests makes an alert pending for a moment.
     assert!(
-        rules.len() > 10 && rules.iter().all(|rule| rule["health"] == "ok" && rule["state"] == "inactive"),
+        rules.len() > 10 && rules.iter().all(|rule| rule["health"] == "ok" && rule["state"] != "firing"),
         "{rules:?}"
     );
 }

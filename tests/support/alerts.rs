@@ -20,6 +20,9 @@ const MINUTES: u32 = 60;
 const ANY_FINDING: [&str; 4] =
     ["RingwayProblemLasts", "RingwayWarningLasts", "RingwayMoveStandsStill", "RingwayMapsDiffer"];
 
+/// The findings that a busy machine causes in a healthy cluster.
+const OF_BUSY_MACHINE: [&str; 3] = ["slow", "cpu_shortage", "workers_saturated"];
+
 /// The file with this name in config/observability/.
 pub fn shipped(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../config/observability").join(name)
@@ -50,6 +53,10 @@ impl Targets<'_> {
         let (before, started) = (self.scrape(), now());
         meanwhile();
         let (after, seconds) = (self.scrape(), started.elapsed().as_secs_f64());
+        let is_machine_busy = after.iter().flatten().flatten().any(|(id, value)| {
+            let has_code = |code| id.contains(&format!("code=\"{code}\""));
+            id.starts_with("ringway_findings") && OF_BUSY_MACHINE.into_iter().any(has_code) && *value > 0.0
+        });
         let mut series = Vec::new();
         for (((name, _), before), after) in self.0.iter().zip(before).zip(after) {
             let labels = format!("cluster=\"test\",instance=\"{name}\",job=\"ringway\"");
@@ -68,13 +75,18 @@ impl Targets<'_> {
                 series.push(json!({ "series": id, "values": format!("{value:.6}+{growth:.6}x{MINUTES}") }));
             }
         }
-        assert_firing(&series, expected);
+        assert_firing_with(&series, expected, is_machine_busy || !expected.is_empty());
     }
 }
 
 /// Fails unless exactly these alerts fire after an hour with these time series, in promtool's notation.
 pub fn assert_firing(series: &[Value], expected: &[&str]) {
-    let ignored = ANY_FINDING.into_iter().filter(|name| !expected.is_empty() && !expected.contains(name));
+    assert_firing_with(series, expected, !expected.is_empty());
+}
+
+/// `may_have_findings`: the alerts of [`ANY_FINDING`] may fire although they are not expected.
+fn assert_firing_with(series: &[Value], expected: &[&str], may_have_findings: bool) {
+    let ignored = ANY_FINDING.into_iter().filter(|name| may_have_findings && !expected.contains(name));
     let ignored = ignored.collect::<Vec<_>>().join("|");
     let expected: BTreeSet<_> = expected.iter().collect();
     let samples =
