@@ -74,9 +74,9 @@ pub(crate) struct OtherServerRules {
 impl OtherServerRules {
     /// `None` if the policy has none of these settings.
     pub(crate) fn of(route: &str, policy: &RoutePolicy, backup: Option<RouteLimits>) -> Option<Box<Self>> {
-        let (busy, retry_statuses) =
-            (policy.busy.map(|busy| (route.into(), busy)), policy.retry_statuses.clone());
-        let spread = policy.spread.filter(|_| busy.is_none());
+        let busy = policy.busy.map(|busy| (route.into(), busy));
+        let spread = if busy.is_some() { None } else { policy.spread };
+        let retry_statuses = policy.retry_statuses.clone();
         let rules = Self { busy, spread, retry_statuses, backup, has_owner_headers: policy.owner_headers };
         (rules != Self::default()).then(|| Box::new(rules))
     }

@@ -49,7 +49,8 @@ pub(crate) async fn hold_request(
         _ => hold::backoff(held.pauses, dispatcher.random_word()),
     };
     held.pauses += 1;
-    let (until, partition) = (held.until, request.partition);
+    let until = held.until;
+    let partition = request.partition;
     // After a hold, newer claims are counted from 0 again.
     if claimed {
         request.misdirected_count = 0;

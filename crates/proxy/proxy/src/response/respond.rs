@@ -175,7 +175,10 @@ impl RouterCore {
             self.note_error(exchange, &node_response);
         }
         node_response.body_mut().set_incomplete_counter(|| {
-            let route = exchange.facts.route_metrics(self).filter(|_| !is_failure && !ends_with_status)?;
+            let route = exchange.facts.route_metrics(self)?;
+            if is_failure || ends_with_status {
+                return None;
+            }
             Some(Box::new(BodyWatch::new(route.clone(), AttemptReport::new(exchange)?)))
         });
         let session = exchange.facts.session.take();
@@ -460,7 +463,8 @@ impl RouterCore {
     }
 
     fn count_cause(&self, facts: &RequestFacts, problem: &Problem<'_>) {
-        let (metrics, route) = (&self.dispatcher.metrics, facts.counters(self));
+        let metrics = &self.dispatcher.metrics;
+        let route = facts.counters(self);
         let (reason, status) = (problem.reason.label(), problem.reason.status().into());
         let is_expired_call = facts.screened.grpc && problem.reason == Reason::Deadline;
         let example = problem
@@ -531,7 +535,9 @@ impl RouterCore {
 
     /// Counts a gRPC call whose client has left before the response began. Only an expired call has failed.
     fn count_cancelled_call(&self, exchange: &Exchange<'_>) {
-        let (now, route, progress) = (clock::now(), exchange.facts.counters(self), &exchange.routed.progress);
+        let now = clock::now();
+        let route = exchange.facts.counters(self);
+        let progress = &exchange.routed.progress;
         let has_expired = exchange.deadline().is_some_and(|deadline| deadline.is_due(now));
         route.code(if has_expired { Code::DEADLINE_EXCEEDED } else { Code::CANCELLED }.name());
         if !has_expired {

@@ -142,7 +142,8 @@ impl LongConnection {
 
     /// Whether the route or its table sends the key to another pool or to none, or the pool has another hash.
     fn has_other_pool(&self, core: &RouterCore, limits: &RouteLimits) -> bool {
-        let (pools, mut details) = (&core.dispatcher.pools, KeyDetails::default());
+        let pools = &core.dispatcher.pools;
+        let mut details = KeyDetails::default();
         let is_other = |pool: &Pool, key| pool.name != self.pool || pool.locate(key).1 != self.hash;
         let by_key = match &limits.by_key {
             _ if self.is_keyless => return false,
@@ -184,12 +185,15 @@ impl LongConnection {
             self.was_at_owner
                 .set(server == kept.or(map.owners(partition).primary()).map(|it| (Side::Own, it)));
         }
-        let (is_server_up, was_at_owner) = (server.is_some(), self.was_at_owner.get());
+        let is_server_up = server.is_some();
+        let was_at_owner = self.was_at_owner.get();
         let mut context =
             RoomContext { partition, is_server_up, is_at_home, was_at_owner, home_up_for: None };
-        if let Some((side, home)) = home.filter(|_| room_verdict(&context) == RoomVerdict::Wait) {
-            context.home_up_for =
-                backup.filter(|_| side == Side::Backup).unwrap_or(pool).nodes.at(home).and_then(up_for);
+        if let Some((side, home)) = home
+            && room_verdict(&context) == RoomVerdict::Wait
+        {
+            let home_pool = if side == Side::Backup { backup.unwrap_or(pool) } else { pool };
+            context.home_up_for = home_pool.nodes.at(home).and_then(up_for);
         }
         match room_verdict(&context) {
             // No new map announces the end of a delay.
